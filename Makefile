@@ -1,13 +1,14 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real restarts scorecard corpus faults soak combinations stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real restarts scorecard corpus faults soak combinations stress fuzz slurm vm-test install uninstall dist dist-check deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
 WORKERS ?= 3
+FORMATS ?= deb rpm archive
 MOVES ?= 2000
 MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
@@ -103,14 +104,21 @@ install: setup ## install below PREFIX (default /usr/local), honours DESTDIR
 uninstall: ## remove what `make install` put there
 	@sh setup/install.sh uninstall "$(PREFIX)" "$(DESTDIR)"
 
-deb: setup ## a Debian package in dist (root or fakeroot, dpkg-dev)
+dist: setup ## a .deb, an .rpm and an archive in dist, each with its own Python and CRIU (on Debian 12; root, installs)
+	@sh packaging/bundle/build.sh dist $(FORMATS)
+
+dist-check: setup-lab ## install, use, upgrade and remove the files of `make dist` on virtual nodes with Debian 12 and 13 (root, installs)
+	@sh setup/vm.sh
+	$(BIN)/pytest -o python_files='scenario_*.py' -o timeout=3600 -v tests/bundle $(PYTEST_ARGS)
+
+deb: setup ## a Debian package for this release's Python, in dist (root or fakeroot, dpkg-dev)
 	@rm -f dist/openmosix_*.deb  # so that this pattern names the new package alone
 	@sh packaging/deb/build.sh dist
 
 deb-check: deb ## install, start, stop and purge that package in a virtual node (root)
 	@sh packaging/deb/check.sh dist/*.deb
 
-rpm: setup ## an RPM package in dist (Debian's package rpm)
+rpm: setup ## an RPM package for this system's Python, in dist (rpmbuild)
 	@sh packaging/rpm/build.sh dist
 
 clean: ## remove caches and build results, not .venv, .criu, .vm and .fuzz

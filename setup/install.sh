@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs below PREFIX (and DESTDIR): an environment of its own in lib/openmosix, the commands as links, man
 # pages, the job wrappers, CRIU, and the start scripts. `uninstall` removes exactly that.
-# Usage: install.sh install|uninstall PREFIX DESTDIR
+# Usage: install.sh install|install-and-start|uninstall PREFIX DESTDIR
+# In a checkout it builds lib/openmosix. The archive of `make dist` has that ready, in the directory "library".
 #
 # The shims of running jobs outlive an upgrade and start CRIU by its path. So the new release is built beside the
 # old one and renamed into place; a failed build leaves the old one as it was.
@@ -21,6 +22,9 @@ library=$prefix/lib/openmosix
 base=$destination$prefix
 list=$destination$library/installed-files
 new=$destination$library/.new
+# On Fedora and its relatives, /etc/init.d is a link that belongs to chkconfig. A directory there breaks that package.
+init_scripts=/etc/init.d
+if [ -e /etc/redhat-release ] || [ -e "$destination/etc/redhat-release" ]; then init_scripts=/etc/rc.d/init.d; fi
 
 # remember PATH: a file of ours outside lib/openmosix, for uninstall.
 remember() { printf '%s\n' "$1" >>"$new/installed-files"; }
@@ -36,7 +40,7 @@ install_file() { # MODE SOURCE TARGET
     remember "$3"
 }
 
-build_environment() {
+build_library() {
     python=$(find_python)
     "$python" -m venv --without-pip "$new/venv"
     log=$new/log
@@ -57,13 +61,26 @@ build_environment() {
     # Validated by a hash of the source, because packaging may change modification times.
     quietly "$log" "$new/venv/bin/python" -m compileall -q -f -j 0 --invalidation-mode checked-hash \
         -s "$new" -p "$library" "$new/venv/lib" || fail "could not compile the Python modules"
+    install -D "$root/.criu/bin/criu" "$new/criu/bin/criu"
+    install -D "$root/.criu/lib/libcriu.so.2" "$new/criu/lib/libcriu.so.2"
+}
+
+copy_library() {
+    cp -RP "$root/library/." "$new"
+    chmod -R go+rX "$new" # whatever the umask was when the archive was unpacked
+    grep -rlIF /usr/lib/openmosix "$new/venv/bin" | xargs -r -d '\n' sed -i "s|/usr/lib/openmosix|$library|g"
+    quietly "$new/log" "$new/venv/bin/python" -B -c "import omdiscd.lifecycle.startup" ||
+        fail "this archive does not run on this machine; nothing was installed" "see docs/admin/install.md for what it needs"
 }
 
 install_library() {
-    replace 755 "$root/.criu/bin/criu" "$destination$library/criu/bin/criu"
-    replace 644 "$root/.criu/lib/libcriu.so.2" "$destination$library/criu/lib/libcriu.so.2"
-    if [ -e "$destination$library/venv" ]; then mv "$destination$library/venv" "$new/previous"; fi
-    mv "$new/venv" "$destination$library/venv"
+    for file in "$new"/criu/lib/*; do replace 644 "$file" "$destination$library/${file#"$new"/}"; done
+    replace 755 "$new/criu/bin/criu" "$destination$library/criu/bin/criu"
+    mkdir "$new/previous"
+    for part in python venv licences PARTS; do
+        if [ -e "$destination$library/$part" ]; then mv "$destination$library/$part" "$new/previous"; fi
+        if [ -e "$new/$part" ]; then mv "$new/$part" "$destination$library"; fi
+    done
 }
 
 install_commands() {
@@ -98,13 +115,19 @@ install_support_files() {
     install_file 644 "$root/packaging/firewall/firewalld.xml" /usr/lib/firewalld/services/openmosix.xml
     install_file 644 "$root/packaging/firewall/ufw" /etc/ufw/applications.d/openmosix
     install_file 755 "$root/packaging/network-manager-pre-down.sh" /usr/lib/NetworkManager/dispatcher.d/pre-down.d/openmosix
-    for script in openmosix omdiscd; do install_file 755 "$root/init.d/$script" "/etc/init.d/$script"; done
+    install_file 644 "$root/packaging/polkit.rules" /usr/share/polkit-1/rules.d/60-openmosix.rules
     for unit in "$root"/init.d/*.service "$root"/init.d/*.slice; do
         if [ -f "$unit" ]; then install_file 644 "$unit" "/lib/systemd/system/$(basename "$unit")"; fi
     done
     for logins in session-.scope user@.service; do
         install_file 644 "$root/init.d/openmosix-checkpoints.conf" "/lib/systemd/system/$logins.d/openmosix-checkpoints.conf"
     done
+}
+
+# After the removal of an earlier release's files, whose names in /etc/init.d may lead to the same place.
+install_init_scripts() {
+    for script in openmosix omdiscd; do install_file 755 "$root/init.d/$script" "$init_scripts/$script"; done
+    if [ -d "$destination/etc/init.d" ]; then find "$destination/etc/init.d" -maxdepth 0 -type d -empty -delete; fi
 }
 
 # Removes the files named on standard input.
@@ -124,6 +147,9 @@ activate() {
         say "installed; omdiscd was restarted"
     elif find_daemon "$library"; then
         fail "installed, but omdiscd (pid $daemon) still is the previous release"
+    elif [ "$action" = install-and-start ]; then
+        $start || fail "installed, but '$start' has failed"
+        say "installed and started"
     else
         say "installed; '$start' starts the node"
     fi
@@ -140,12 +166,13 @@ install_all() {
     mkdir -p "$new"
     trap clean_up EXIT
     trap 'exit 1' HUP INT TERM
-    build_environment
+    if [ -d "$root/library" ]; then copy_library; else build_library; fi
     [ -n "$destination" ] || pause_daemon "$library" || true
     install_library
     install_commands
     install_support_files
     if [ -e "$list" ]; then grep -vxFf "$new/installed-files" "$list" | remove_files; fi
+    install_init_scripts
     mv "$new/installed-files" "$list"
     rm -rf "$new"
     [ -n "$destination" ] || activate
@@ -159,7 +186,7 @@ deactivate() {
         done
         systemctl disable --quiet --now openmosix.service && systemctl disable --quiet --now omdiscd.service || return
     fi
-    if find_daemon "$library"; then PATH=$prefix/sbin:$prefix/bin:$PATH /etc/init.d/openmosix stop; fi
+    if find_daemon "$library"; then PATH=$prefix/sbin:$prefix/bin:$PATH sh "$root/init.d/openmosix" stop; fi
 }
 
 uninstall_all() {
@@ -172,7 +199,7 @@ uninstall_all() {
 }
 
 case $action in
-install) install_all ;;
+install | install-and-start) install_all ;;
 uninstall) uninstall_all ;;
-*) fail "usage: install.sh install|uninstall PREFIX DESTDIR" ;;
+*) fail "usage: install.sh install|install-and-start|uninstall PREFIX DESTDIR" ;;
 esac

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Builds the Debian package: build.sh [DIRECTORY for the result, default dist]. Needs root or fakeroot, dpkg-dev.
+# Builds the Debian package: build.sh [DIRECTORY for the result, default dist] [TREE]. Needs root or fakeroot, dpkg-dev.
+# TREE is the self-contained tree of `make dist`. Without it, the package uses the Python and libraries of this release.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -11,8 +12,17 @@ stage=$work/openmosix
 version=$("$root/.venv/bin/python" "$root/setup/version.py")-1
 architecture=$(dpkg --print-architecture)
 
-sh "$root/packaging/stage.sh" "$stage"
-python=$(basename "$(echo "$stage"/usr/lib/openmosix/venv/lib/python3.*)")
+if [ -n "${2:-}" ]; then
+    cp -a "$2" "$stage"
+    depends="libc6 (>= $(getconf GNU_LIBC_VERSION | cut -d' ' -f2)), libgcc-s1, libstdc++6"
+else
+    sh "$root/packaging/stage.sh" "$stage"
+    mkdir -p "$work/debian"
+    printf 'Source: openmosix\n\nPackage: openmosix\nArchitecture: any\n' >"$work/debian/control"
+    shared=$(cd "$work" && dpkg-shlibdeps -O --ignore-missing-info -e "$stage/usr/lib/openmosix/criu/bin/criu" \
+        -e "$stage/usr/lib/openmosix/criu/lib/libcriu.so.2" 2>/dev/null | sed -n 's/^shlibs:Depends=//p')
+    depends=$(basename "$stage"/usr/lib/openmosix/venv/lib/python3.*)${shared:+, $shared}
+fi
 
 documents=$stage/usr/share/doc/openmosix
 install -d -m 755 "$documents"
@@ -26,15 +36,6 @@ printf 'openmosix (%s) unstable; urgency=medium\n\n  * openMosix in user space.\
 mkdir -p "$stage/usr/share/lintian/overrides"
 install -m 644 "$here/lintian-overrides" "$stage/usr/share/lintian/overrides/openmosix"
 
-find "$stage" -name '*.so*' -type f -exec strip --strip-unneeded {} + 2>/dev/null || true
-strip --strip-unneeded "$stage/usr/lib/openmosix/criu/bin/criu"
-chmod 644 "$stage/usr/lib/openmosix/criu/lib/libcriu.so.2"
-
-mkdir -p "$work/debian"
-printf 'Source: openmosix\n\nPackage: openmosix\nArchitecture: any\n' >"$work/debian/control"
-shared=$(cd "$work" && dpkg-shlibdeps -O --ignore-missing-info -e "$stage/usr/lib/openmosix/criu/bin/criu" \
-    -e "$stage/usr/lib/openmosix/criu/lib/libcriu.so.2" 2>/dev/null | sed -n 's/^shlibs:Depends=//p')
-
 control=$stage/DEBIAN
 mkdir -p "$control"
 size=$(du -sk --exclude=DEBIAN "$stage" | cut -f1)
@@ -44,8 +45,8 @@ Version: $version
 Architecture: $architecture
 Maintainer: openMosix maintainers <maintainers@openmosix.invalid>
 Installed-Size: $size
-Depends: $python, procps, passwd, init-system-helpers (>= 1.54~)${shared:+, $shared}
-Recommends: python3-venv, iproute2
+Depends: $depends, procps, passwd, init-system-helpers (>= 1.54~)
+Suggests: iproute2, nftables
 Section: admin
 Priority: optional
 Homepage: https://openmosix.invalid/

@@ -1,20 +1,28 @@
 #!/bin/sh
-# Builds the RPM package: build.sh [DIRECTORY for the result, default dist]. Needs rpmbuild (on Debian: package rpm).
+# Builds the RPM package: build.sh [DIRECTORY for the result, default dist] [TREE].
+# TREE is the self-contained tree of `make dist`. Without it, the package uses the Python and libraries of this system.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
+. "$root/setup/say.sh"
+command -v rpmbuild >/dev/null || fail "rpmbuild is missing" "install rpm-build (on Debian: rpm), and run this again"
 mkdir -p "${1:-$root/dist}"
 output=$(cd "${1:-$root/dist}" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 version=$("$root/.venv/bin/python" "$root/setup/version.py")
 
-sh "$root/packaging/stage.sh" "$work/stage"
-python=$(basename "$(echo "$work"/stage/usr/lib/openmosix/venv/lib/python3.*)")
-# By soname, because the packages have other names in each distribution.
-criu=$work/stage/usr/lib/openmosix/criu
-headers=$(objdump -p "$criu/bin/criu" "$criu/lib/libcriu.so.2")
-libraries=$(echo "$headers" | awk '$1 == "NEEDED" && !seen[$2]++ { printf "%s()(64bit) ", $2 }')
-rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $output" --define "stage $work/stage" \
-    --define "om_version $version" --define "om_python $python" --define "om_daemon_sh $root/setup/daemon.sh" \
-    --define "om_criu_libraries $libraries" "$here/openmosix.spec"
+stage=${2:-$work/stage}
+# Libraries go by soname, because their packages have other names in each distribution.
+if [ -n "${2:-}" ]; then
+    requires="glibc >= $(getconf GNU_LIBC_VERSION | cut -d' ' -f2) libgcc_s.so.1()(64bit) libstdc++.so.6()(64bit)"
+else
+    sh "$root/packaging/stage.sh" "$stage"
+    criu=$stage/usr/lib/openmosix/criu
+    headers=$(objdump -p "$criu/bin/criu" "$criu/lib/libcriu.so.2")
+    libraries=$(echo "$headers" | awk '$1 == "NEEDED" && !seen[$2]++ { printf "%s()(64bit) ", $2 }')
+    requires="$(basename "$stage"/usr/lib/openmosix/venv/lib/python3.*) $libraries"
+fi
+rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $output" --define "stage $stage" \
+    --define "om_version $version" --define "om_daemon_sh $root/setup/daemon.sh" \
+    --define "om_requires $requires" "$here/openmosix.spec"

@@ -6,10 +6,11 @@ Summary:        Cluster of Linux machines that share processors and memory
 License:        GPL-2.0-or-later
 Group:          System Environment/Daemons
 AutoReqProv:    no
-Requires:       %{om_python}, procps-ng, shadow-utils
-Requires:       %{om_criu_libraries}
-Recommends:     iproute
+Requires:       procps-ng, shadow-utils, findutils
+Requires:       %{om_requires}
+Suggests:       iproute, nftables
 
+%define _binary_payload w2.xzdio
 %define _build_id_links none
 %define debug_package %{nil}
 %define __os_install_post %{nil}
@@ -24,6 +25,9 @@ cp -a %{stage}/. %{buildroot}/
 mkdir -p %{buildroot}/usr/lib/systemd
 mv %{buildroot}/lib/systemd/system %{buildroot}/usr/lib/systemd/system
 rm -rf %{buildroot}/lib
+# /etc/init.d is a link that belongs to chkconfig. A directory there breaks that package.
+mkdir -p %{buildroot}/etc/rc.d
+if [ -d %{buildroot}/etc/init.d ]; then mv %{buildroot}/etc/init.d %{buildroot}/etc/rc.d; fi
 
 %pre
 %include %{om_daemon_sh}
@@ -46,20 +50,22 @@ if [ "$1" = 0 ]; then
     if [ -d /run/systemd/system ]; then
         systemctl disable --now openmosix-metrics.service openmosix.service omdiscd.service || :
     else
-        /etc/init.d/openmosix stop || :
+        /etc/rc.d/init.d/openmosix stop || :
         if command -v chkconfig >/dev/null; then chkconfig --del openmosix; fi
     fi
     find /usr/lib/openmosix -name '*.opt-?.pyc' -delete || :
 fi
 
 %posttrans
+# Earlier releases have made this directory.
+if [ -d /etc/init.d ]; then find /etc/init.d -maxdepth 0 -type d -empty -delete || :; fi
 # Release 0.1.0 deletes all bytecode when it is replaced, after this package has been unpacked.
 /usr/lib/openmosix/venv/bin/python -m compileall -q --invalidation-mode checked-hash /usr/lib/openmosix/venv/lib || :
 %include %{om_daemon_sh}
 resume_daemon || :
 
 %files
-%config(noreplace) /etc/init.d/*
+%config(noreplace) /etc/rc.d/init.d/*
 %config(noreplace) /etc/profile.d/openmosix.sh
 %config(noreplace) /etc/ufw/applications.d/openmosix
 /usr/bin/*
@@ -72,4 +78,5 @@ resume_daemon || :
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 /usr/share/openmosix
+/usr/share/polkit-1/rules.d/60-openmosix.rules
 /usr/share/man/man*/*

@@ -1,0 +1,114 @@
+"""Writes the list of a self-contained tree's parts, and copies their licences into it.
+
+Usage: parts.py DIRECTORY FILE..., with the tree's usr/lib/openmosix, and the files that it has from this machine.
+"""
+
+import platform
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from importlib import metadata
+from pathlib import Path
+from typing import NamedTuple
+
+_GNU_DUAL = "LGPL-3.0-or-later OR GPL-2.0-or-later"
+LICENCES = {
+    "bzip2": "bzip2-1.0.6",
+    "expat": "MIT",
+    "gmp": _GNU_DUAL,
+    "gnutls28": "LGPL-2.1-or-later",
+    "iptables": "GPL-2.0-only",
+    "jansson": "MIT",
+    "libbsd": "BSD-3-Clause",
+    "libffi": "MIT",
+    "libidn2": _GNU_DUAL,
+    "libmd": "BSD-3-Clause",
+    "libmnl": "LGPL-2.1-or-later",
+    "libnet": "BSD-2-Clause",
+    "libnftnl": "GPL-2.0-or-later",
+    "libnl3": "LGPL-2.1-only",
+    "libtasn1-6": "LGPL-2.1-or-later",
+    "libunistring": _GNU_DUAL,
+    "ncurses": "X11",
+    "nettle": _GNU_DUAL,
+    "nftables": "GPL-2.0-only",
+    "openssl": "Apache-2.0",
+    "p11-kit": "BSD-3-Clause",
+    "protobuf-c": "BSD-2-Clause",
+    "python3.11": "Python-2.0",
+    "sqlite3": "blessing",
+    "util-linux": "BSD-3-Clause",
+    "xz-utils": "public domain",
+    "zlib": "Zlib",
+}
+"""The main licence of the library in each source package of Debian 12.  A copyright file also covers its other files."""
+_HEAD = """\
+The parts of this installation, each with its main licence. The full terms are in licences/, and for Python packages in
+venv/lib/*/site-packages/*.dist-info. A part from a distribution has the name and version of its source package.
+Debian keeps every version of those, and of criu, at https://snapshot.debian.org/package/NAME/.
+
+"""
+
+
+class Part(NamedTuple):
+    name: str
+    version: str
+    origin: str
+    licence: str
+
+
+def python_packages(site: Path) -> Iterator[Part]:
+    """The packages in this directory.  Their metadata has three places for a licence."""
+    for package in metadata.distributions(path=[str(site)]):
+        fields = package.metadata
+        classes = [one.split(" :: ")[-1] for one in fields.get_all("Classifier", []) if one.startswith("License ::")]
+        licence = fields.get("License-Expression") or fields.get("License") or ", ".join(classes)
+        yield Part(package.name, package.version, "Python package", licence.partition("\n")[0] or "see its dist-info")
+
+
+def _output(*command: str | Path) -> str:
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def _package_of(file: str) -> str:
+    """dpkg knows a library below /lib or below /usr/lib."""
+    return _output("dpkg-query", "--search", f"*/{Path(file).resolve().relative_to('/usr')}").partition(": ")[0]
+
+
+def _system_part(package: str, licences: Path) -> Part:
+    fields = _output("dpkg-query", "--show", "--showformat=${Package} ${source:Package} ${source:Version}", package)
+    binary, source, version = fields.split()
+    shutil.copyfile(f"/usr/share/doc/{binary}/copyright", licences / source)
+    system = platform.freedesktop_os_release()
+    origin = f"{system['ID'].title()} {system['VERSION_CODENAME']}"
+    return Part(source, version, origin, LICENCES.get(source, f"see licences/{source}"))
+
+
+def _warn_of_updates(packages: set[str]) -> None:
+    plan = _output("apt-get", "--simulate", "install", "--only-upgrade", *packages)
+    if old := set(re.findall(r"^Inst (\S+)", plan, re.MULTILINE)) & {name.partition(":")[0] for name in packages}:
+        print(
+            f"setup: WARNING: the tree lacks updates; first run: apt install {' '.join(sorted(old))}", file=sys.stderr
+        )
+
+
+def main(library: Path, files: list[str]) -> None:
+    licences = library / "licences"
+    shutil.copytree("/usr/share/common-licenses", licences / "common-licenses", symlinks=True)
+    packages = set(map(_package_of, files))
+    _warn_of_updates(packages)
+    (site,) = library.glob("venv/lib/*/site-packages")
+    criu = _output(library / "criu/bin/criu", "--version").split()[1]
+    rows = [
+        Part("NAME", "VERSION", "ORIGIN", "LICENCE"),
+        Part("criu", criu, "criu.org", "GPL-2.0-only AND LGPL-2.1-only"),
+        *sorted({_system_part(package, licences) for package in packages}),
+        *sorted(python_packages(site)),
+    ]
+    (library / "PARTS").write_text(_HEAD + "".join("{:20}  {:26}  {:15}  {}\n".format(*row) for row in rows))
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), sys.argv[2:])
