@@ -1,18 +1,49 @@
 """The Debian releases under test: their root file systems, and commands in a chroot of one."""
 
 import shlex
+import time
 from pathlib import Path
+from typing import Literal
 
-from tests.vm.cache import CACHE, HERE, cached, call, digest
+from tests.vm.cache import CACHE, HERE, cached, call, digest, prune
 
 SUITES = {12: "bookworm", 13: "trixie"}
+Extra = Literal["", "newest-kernel", "polkit"]
+_EXTRAS = {
+    "newest-kernel": """
+        rm -r /boot/* /lib/modules/*
+        awk '{ $3 = "unstable"; print }' /etc/apt/sources.list >/etc/apt/sources.list.d/unstable.list
+        apt-get update
+        apt-get install -y --no-install-recommends linux-image-amd64/unstable
+    """,
+    "polkit": "apt-get update; apt-get install -y --no-install-recommends polkitd",
+}
 
 
-def tree(release: int) -> Path:
-    """The release as mmdebstrap leaves it. Images and the build chroot start from it; nothing changes it."""
-    script = HERE / "bootstrap.sh"
+def tree(release: int, extra: Extra = "") -> Path:
+    """The release as mmdebstrap leaves it, or a copy with an extra, which is made anew every week.
+
+    Images and the build chroot start from it; nothing changes it.
+    """
+    plain = bootstrapped("tree", release, HERE / "bootstrap.sh")
+    if not extra:
+        return plain
+    script = f"export DEBIAN_FRONTEND=noninteractive\n{_EXTRAS[extra]}\napt-get clean; rm -r /var/lib/apt/lists/*"
+
+    def build(path: Path) -> None:
+        call("cp", "-a", "--reflink=auto", plain, path)
+        call("cp", "/etc/resolv.conf", "/etc/hosts", path / "etc")
+        in_chroot(["--bind", str(path)], script, path / "media")
+
+    built = cached(f"{extra}-{release}-{digest(plain.name, script, time.strftime('%G %V'))}", build)
+    prune(f"{extra}-{release}-*", keep=2)
+    return built
+
+
+def bootstrapped(kind: str, release: int, script: Path) -> Path:
+    """The root file system that `script SUITE DIRECTORY` makes."""
     return cached(
-        f"tree-{release}-{digest(script.read_bytes())}",
+        f"{kind}-{release}-{digest(script.read_bytes())}",
         lambda path: call("unshare", "--mount", "sh", script, SUITES[release], path),
     )
 

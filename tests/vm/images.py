@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from tests.vm.cache import CACHE, HERE, by_last_use, cached, call, digest, locked, prune
-from tests.vm.debian import in_chroot, mount_point, tree
+from tests.vm.debian import Extra, in_chroot, mount_point, tree
 from tests.vm.packages import package, previous_package
 
 Installed = Literal["checkout", "previous", "nothing"]
@@ -58,9 +58,9 @@ def ssh_key() -> Path:
     return cached("ssh", build) / "id"
 
 
-def boot_files(release: int, root: RootDisk) -> Path:
+def boot_files(release: int, root: RootDisk, extra: Extra) -> Path:
     """A directory with the kernel, and an initramfs that can mount this root."""
-    source = tree(release)
+    source = tree(release, extra)
     script = f"""
         cd /media
         cp -r /boot/vmlinuz-* /etc/initramfs-tools .
@@ -75,22 +75,24 @@ def boot_files(release: int, root: RootDisk) -> Path:
     return source / "boot" if root == "ext4" else cached(f"boot-{release}-{digest(source.name, script)}", build)
 
 
-def image(release: int, installed: Installed, root: RootDisk = "ext4", *, reuse: bool = False) -> Path:
+def image(
+    release: int, installed: Installed, root: RootDisk = "ext4", extra: Extra = "", *, reuse: bool = False
+) -> Path:
     """The image to boot. With `reuse`, the last one of a checkout will do, whatever its code."""
     if installed == "nothing":
-        return _bare(release, root)
+        return _bare(release, root, extra)
     assert root == "ext4", "only a bare image can have another root"
     if installed == "previous":
         # That package has no bytecode, and an emulated machine does not compile it within the time-outs.
         compile_all = "python3 -m compileall -q /usr/lib/openmosix/venv/lib"
-        return _with_package(release, installed, previous_package(release), compile_all)
-    if reuse and (earlier := by_last_use(f"image-{release}-checkout-*")):
+        return _with_package(release, extra, installed, previous_package(release), compile_all)
+    if reuse and (earlier := by_last_use(f"image-{release}{extra}-checkout-*")):
         return earlier[0]
-    return _with_package(release, installed, package(release))
+    return _with_package(release, extra, installed, package())
 
 
-def _bare(release: int, root: RootDisk = "ext4") -> Path:
-    source, key, script = tree(release), ssh_key(), (HERE / "configure.sh").read_text()
+def _bare(release: int, root: RootDisk, extra: Extra) -> Path:
+    source, key, script = tree(release, extra), ssh_key(), (HERE / "configure.sh").read_text()
 
     def build(path: Path) -> None:
         if root == "ext4":
@@ -99,14 +101,14 @@ def _bare(release: int, root: RootDisk = "ext4") -> Path:
             call("unshare", "--mount", "sh", "-ec", _MAKE_BTRFS, "sh", source, path, mount_point())
         in_chroot(["-o", "loop", str(path)], script, key.parent)
 
-    kind = f"image-{release}-{'bare' if root == 'ext4' else root}"
+    kind = f"image-{release}{extra}-{'bare' if root == 'ext4' else root}"
     built = cached(f"{kind}-{digest(source.name, key.read_bytes(), script)}", build)
     prune(f"{kind}-*", keep=2)
     return built
 
 
-def _with_package(release: int, installed: Installed, deb: Path, afterwards: str = "") -> Path:
-    bare = _bare(release)
+def _with_package(release: int, extra: Extra, installed: Installed, deb: Path, afterwards: str = "") -> Path:
+    bare = _bare(release, "ext4", extra)
     # All images get the cluster key that the first of them has made.
     script = f"""
         printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
@@ -128,6 +130,6 @@ def _with_package(release: int, installed: Installed, deb: Path, afterwards: str
         with locked("cluster.key"):
             in_chroot(["-o", "loop", str(path)], script, CACHE)
 
-    built = cached(f"image-{release}-{installed}-{digest(bare.name, script)}", build)
-    prune(f"image-{release}-{installed}-*", keep=4)
+    built = cached(f"image-{release}{extra}-{installed}-{digest(bare.name, script)}", build)
+    prune(f"image-{release}{extra}-{installed}-*", keep=4)
     return built

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.vm import qemu
 from tests.vm.cache import HarnessError
+from tests.vm.debian import Extra
 from tests.vm.images import CONFIG, SETTINGS, Installed, RootDisk, Settings, toml
 from tests.vm.job import Job
 from tests.vm.login import Login
@@ -32,6 +33,7 @@ class Spec:
     cmdline: str = ""
     """Further arguments for the kernel."""
     root: RootDisk = "ext4"
+    extra: Extra = ""
     owner: str = "om"
     """The name of its ordinary user, who has uid 1000."""
 

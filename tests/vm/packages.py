@@ -1,4 +1,4 @@
-"""What `make deb` and `make install` produce for each release, built in a chroot of that release."""
+"""What `make dist`, `make deb` and `make install` produce, built in a chroot of a Debian release."""
 
 import os
 import platform
@@ -15,7 +15,8 @@ PREVIOUS = "d6686b3"
 _NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/dev/vm-tests.md")
 # What the chroot needs to reach the mirrors as this machine does.
 _NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
-# Each leaves one file in dist. Uncompressed, because an emulated machine has to unpack it.
+# Each leaves one file in dist.
+_MAKE_DIST = "make dist FORMATS=deb; rm dist/PARTS dist/SHA256SUMS"
 _MAKE_DEB = "DPKG_DEB_COMPRESSOR_TYPE=none make deb"
 _MAKE_INSTALL = """
     make install DESTDIR="$PWD/staged"
@@ -25,9 +26,9 @@ _MAKE_INSTALL = """
 """
 
 
-def package(release: int) -> Path:
-    """The package of the checkout as it is now, uncommitted changes included."""
-    return _from_checkout(release, "package", ".deb", _MAKE_DEB)
+def package() -> Path:
+    """The package for all releases, of the checkout as it is now, uncommitted changes included."""
+    return _from_checkout(12, "package", ".deb", _MAKE_DIST)
 
 
 def installed_files(release: int) -> Path:
@@ -56,15 +57,15 @@ def _from_checkout(release: int, kind: str, suffix: str, script: str) -> Path:
     return built
 
 
-def previous_package(release: int) -> Path:
-    """The package of the last release."""
+def previous_package(release: int, commit: str = PREVIOUS) -> Path:
+    """The package of an earlier release."""
 
     def export(source: Path) -> None:
         archive = source / "source.tar"
-        call("git", "-C", CHECKOUT, "archive", "-o", archive, PREVIOUS)
+        call("git", "-C", CHECKOUT, "archive", "-o", archive, commit)
         call("tar", "-C", source, "-xf", archive)
 
-    return cached(f"previous-{release}-{PREVIOUS}.deb", lambda path: _build(release, PREVIOUS, export, _MAKE_DEB, path))
+    return cached(f"previous-{release}-{commit}.deb", lambda path: _build(release, commit, export, _MAKE_DEB, path))
 
 
 def _build(release: int, name: str, export: Callable[[Path], None], script: str, result: Path) -> None:

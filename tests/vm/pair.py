@@ -30,6 +30,8 @@ PAIRS: dict[str, tuple[Spec, ...]] = {
     "13+13": (Spec(13), Spec(13)),
     # Node 1 guards /proc/PID/mem as Linux 7.1 does by default. The kernels and the register layouts differ.
     "ptrace": (Spec(13, cmdline="proc_mem.force_override=ptrace"), Spec(12, cpu="EPYC-Milan")),
+    # The kernel of Debian unstable against the oldest one. Node 2 also has polkit, which saves a boot.
+    "newest": (Spec(13, extra="newest-kernel"), Spec(12, extra="polkit")),
     # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
     "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
     # No XSAVE against XSAVE.
@@ -94,7 +96,7 @@ class Pair:
 
     def refresh(self) -> None:
         """Replace the installed Python code and units by the checkout's, and restart the daemons."""
-        self.each(lambda machine: machine.root(f"python3 {PROGRAMS}/refresh_code.py"))
+        self.each(lambda machine: machine.root(f"/usr/lib/openmosix/venv/bin/python {PROGRAMS}/refresh_code.py"))
         self.wait_until_ready()
 
     def disconnect(self) -> None:
@@ -117,7 +119,7 @@ def running() -> Pair | None:
 
 def build(name: str, *, reuse: bool = False) -> list[Path]:
     """The images of a pair, built unless the cache has them."""
-    return [image(spec.release, spec.installed, spec.root, reuse=reuse) for spec in PAIRS[name]]
+    return [image(spec.release, spec.installed, spec.root, spec.extra, reuse=reuse) for spec in PAIRS[name]]
 
 
 @contextlib.contextmanager
@@ -151,7 +153,7 @@ def booted(name: str, *, reuse: bool = False) -> Iterator[Pair]:
                 machine.number,
                 files=files,
                 image=disk,
-                boot=boot_files(spec.release, spec.root),
+                boot=boot_files(spec.release, spec.root, spec.extra),
                 cpu=spec.cpu,
                 cmdline=spec.cmdline,
                 cables=own_ends,

@@ -25,8 +25,8 @@ def install(machine: Machine, *, from_package: bool, **sections: dict[str, objec
         machine.put(installed_files(machine.spec.release), "dist/installed.tar")
         steps = manual_block("make install").replace("make install", "tar -C / -xf dist/installed.tar")
     else:
-        machine.put(package(machine.spec.release), "dist/openmosix_amd64.deb")
-        steps = manual_block("make deb").removeprefix("make deb\n")
+        machine.put(package(), "openmosix_amd64.deb")
+        steps = manual_block("apt install ./").splitlines()[0]
     machine.root(steps, timeout=3 * PATIENCE_S)
 
 

@@ -136,21 +136,22 @@ def start_protected(home: Machine, mib: int) -> Job:
     return job
 
 
+def protected_round_trip(home: Machine, host: Machine) -> None:
+    since = home.root("date +@%s")
+    job = start_protected(home, 40)
+    for destination in (host.number, "home"):
+        assert "pre-copy: " in job.migrate(destination)
+        job.goes_on()
+    assert set(job.lines) == {"ready", "intact"}
+    journal = home.root(f"journalctl -o cat --since {since}")
+    assert "no_page_stream" not in journal
+    assert "behind_the_deputy" not in journal
+
+
 @on("ptrace")
 @pytest.mark.usefixtures("strict")
 def test_protected_pages_move_and_return_by_the_page_stream(pair: Pair) -> None:
-    def round_trip(home: Machine, host: Machine) -> None:
-        since = home.root("date +@%s")
-        job = start_protected(home, 40)
-        for destination in (host.number, "home"):
-            assert "pre-copy: " in job.migrate(destination)
-            job.goes_on()
-        assert set(job.lines) == {"ready", "intact"}
-        journal = home.root(f"journalctl -o cat --since {since}")
-        assert "no_page_stream" not in journal
-        assert "behind_the_deputy" not in journal
-
-    pair.both_ways(round_trip)
+    pair.both_ways(protected_round_trip)
 
 
 @on("ptrace")
@@ -169,7 +170,23 @@ def test_a_checkpoint_with_protected_pages_restarts(strict: Machine) -> None:
     assert strict.user(restart).splitlines()[-2:] == ["intact", "7"]
 
 
+def assert_trials_pass(machine: Machine) -> None:
+    report = machine.run("mosctl doctor", user=machine.owner, timeout=3 * PATIENCE_S).output
+    assert {"checkpoint", "move", "placement"} <= set(re.findall(r"^  ok +(\S+)", report, re.MULTILINE)), report
+
+
 @on("ptrace")
 def test_the_trials_of_the_doctor_pass(strict: Machine) -> None:
-    report = strict.run("mosctl doctor", user=strict.owner, timeout=3 * PATIENCE_S).output
-    assert {"checkpoint", "move", "placement"} <= set(re.findall(r"^  ok +(\S+)", report, re.MULTILINE)), report
+    assert_trials_pass(strict)
+
+
+@on("newest")
+def test_the_newest_kernel_of_debian_is_home_and_host(pair: Pair) -> None:
+    """Shows a changed default before users have it."""
+    newest, oldest = pair
+    print(release := newest.root("uname -r"))
+    assert int(release.split(".")[0]) >= 7
+    for home, host in ((newest, oldest), (oldest, newest)):
+        protected_round_trip(home, host)
+        home.end_jobs()
+    assert_trials_pass(newest)

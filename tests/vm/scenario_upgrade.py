@@ -26,7 +26,7 @@ def record_history(machine: Machine) -> None:
 @on("previous")
 def test_an_upgrade_keeps_jobs_settings_and_history(pair: Pair) -> None:
     upgraded, old = pair
-    upgraded.put(package(upgraded.spec.release), "/tmp/openmosix.deb")
+    upgraded.put(package(), "/tmp/openmosix.deb")
     away = {
         upgraded.start(f"{WORKER} idle"): old,
         upgraded.start(SHELL_LOOP): old,
