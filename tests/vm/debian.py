@@ -12,9 +12,11 @@ Extra = Literal["", "newest-kernel", "polkit"]
 _EXTRAS = {
     "newest-kernel": """
         rm -r /boot/* /lib/modules/*
-        awk '{ $3 = "unstable"; print }' /etc/apt/sources.list >/etc/apt/sources.list.d/unstable.list
+        awk '{ $3 = $3 "-backports"; print; $3 = "unstable"; print }' /etc/apt/sources.list \\
+            >/etc/apt/sources.list.d/newer.list
         apt-get update
-        apt-get install -y --no-install-recommends linux-image-amd64/unstable
+        suite=$(apt-cache madison linux-image-amd64 | awk 'NR == 1 { print $6 }')
+        apt-get install -y --no-install-recommends -t "${suite%/main}" linux-image-amd64
     """,
     "polkit": "apt-get update; apt-get install -y --no-install-recommends polkitd",
 }

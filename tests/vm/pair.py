@@ -30,7 +30,7 @@ PAIRS: dict[str, tuple[Spec, ...]] = {
     "13+13": (Spec(13), Spec(13)),
     # Node 1 guards /proc/PID/mem as Linux 7.1 does by default. The kernels and the register layouts differ.
     "ptrace": (Spec(13, cmdline="proc_mem.force_override=ptrace"), Spec(12, cpu="EPYC-Milan")),
-    # The kernel of Debian unstable against the oldest one. Node 2 also has polkit, which saves a boot.
+    # The newest kernel that Debian serves against the oldest one. Node 2 also has polkit, which saves a boot.
     "newest": (Spec(13, extra="newest-kernel"), Spec(12, extra="polkit")),
     # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
     "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
