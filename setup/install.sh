@@ -11,6 +11,7 @@ umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/.." && pwd)
 . "$here/say.sh"
+. "$here/commands.sh"
 . "$here/venv.sh"
 . "$here/daemon.sh"
 
@@ -57,6 +58,7 @@ build_library() {
     quietly "$log" "$@" --python "$new/venv/bin/python" install --no-compile --no-deps --no-index "$new"/wheel/*.whl ||
         fail "could not install the package"
     rm -f "$new"/venv/lib/python3.*/site-packages/openmosix*.dist-info/direct_url.json
+    isolate_commands "$new/venv/bin"
     grep -rlIF "$new" "$new/venv/bin" "$new/venv/pyvenv.cfg" | xargs -r -d '\n' sed -i "s|$new|$library|g"
     # Validated by a hash of the source, because packaging may change modification times.
     quietly "$log" "$new/venv/bin/python" -m compileall -q -f -j 0 --invalidation-mode checked-hash \

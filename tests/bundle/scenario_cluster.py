@@ -85,6 +85,7 @@ def test_every_command_starts_whatever_python_the_user_has(pair: list[System]) -
     minimal.user("mkdir own; echo 'import os; os._exit(9)' | tee own/sitecustomize.py >own/argparse.py")
     for command in tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["scripts"]:
         assert command in minimal.user(f"PYTHONHOME=~/own PYTHONPATH=~/own {command} --help")
+    assert minimal.user("PYTHONVERBOSE=1 mosrun printenv PYTHONVERBOSE") == "1"
 
 
 def test_the_view_its_history_and_the_monitor_work(pair: list[System]) -> None:
