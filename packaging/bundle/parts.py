@@ -89,9 +89,7 @@ def _system_part(package: str, licences: Path) -> Part:
 def _warn_of_updates(packages: set[str]) -> None:
     plan = _output("apt-get", "--simulate", "install", "--only-upgrade", *packages)
     if old := set(re.findall(r"^Inst (\S+)", plan, re.MULTILINE)) & {name.partition(":")[0] for name in packages}:
-        print(
-            f"setup: WARNING: outdated parts; first run: apt install {' '.join(sorted(old))}", file=sys.stderr
-        )
+        print(f"setup: WARNING: outdated parts; first run: apt install {' '.join(sorted(old))}", file=sys.stderr)
 
 
 def main(library: Path, files: list[str]) -> None:

@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Iterator
-from pathlib import Path
 
 from tests.bundle.systems import System, built, join, meet, minimal_debian_13, systems
 from tests.vm.debian import tree
@@ -55,8 +54,8 @@ def test_the_deb_replaces_the_packages_of_both_debian_releases() -> None:
 
 
 def test_the_rpm_and_the_archive_are_installed_replaced_and_removed() -> None:
-    """The first node has this machine's files, for its rpm.  That knows none of Debian's packages."""
-    with systems(Path("/"), minimal_debian_13()) as (one, two):
+    """Debian's rpm knows none of the installed packages, so it cannot check the dependencies."""
+    with systems(tree(12, "rpm"), minimal_debian_13()) as (one, two):
         rpm = f"rpm --upgrade --nodeps --replacepkgs {one.put(built('*.rpm'))}"
         one.root(f"{AS_ON_FEDORA}; {rpm}; /etc/rc.d/init.d/openmosix start")
         two.root(f"{AS_ON_FEDORA}; umask 077; tar -xf {two.put(built('*.tar.xz'))}; openmosix-*/install")

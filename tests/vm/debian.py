@@ -8,7 +8,7 @@ from typing import Literal
 from tests.vm.cache import CACHE, HERE, cached, call, digest, prune
 
 SUITES = {12: "bookworm", 13: "trixie"}
-Extra = Literal["", "newest-kernel", "polkit"]
+Extra = Literal["", "newest-kernel", "polkit", "rpm"]
 _EXTRAS = {
     "newest-kernel": """
         rm -r /boot/* /lib/modules/*
@@ -19,6 +19,7 @@ _EXTRAS = {
         apt-get install -y --no-install-recommends -t "${suite%/main}" linux-image-amd64
     """,
     "polkit": "apt-get update; apt-get install -y --no-install-recommends polkitd",
+    "rpm": "apt-get update; apt-get install -y --no-install-recommends rpm",
 }
 
 
