@@ -43,7 +43,7 @@ LICENCES = {
     "xz-utils": "public domain",
     "zlib": "Zlib",
 }
-"""The main licence of the library in each source package of Debian 12.  A copyright file also covers its other files."""
+"""The main licence of the library in each source package of Debian 12.  Its other files may have others."""
 _HEAD = """\
 The parts of this installation, each with its main licence. The full terms are in licences/, and for Python packages in
 venv/lib/*/site-packages/*.dist-info. A part from a distribution has the name and version of its source package.
