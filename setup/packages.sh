@@ -12,7 +12,7 @@ RUNTIME_NEEDS="
 
 # Debian's name, then those of dnf and pacman, where they differ. A comma separates several, and "-" is none.
 OTHER_NAMES="
-iproute2 iproute iproute2
+iproute2 iproute,iproute-tc iproute2
 procps procps-ng procps-ng
 r-base-core R-core r
 python3-joblib python3-joblib python-joblib
@@ -27,6 +27,8 @@ libcriu2 criu-libs -
 build-essential gcc,gcc-c++,make gcc,make
 bsdutils /usr/bin/script util-linux
 vim-tiny - -
+libc6-dev glibc-static glibc
+python3-multiprocess - -
 pkg-config pkgconf-pkg-config pkgconf
 xz-utils xz xz
 libprotobuf-dev protobuf-devel protobuf
@@ -116,6 +118,16 @@ install_missing() {
     packages=$(missing_packages "$2")
     # shellcheck disable=SC2086
     [ -z "$packages" ] || apt_install "$1" $packages
+}
+
+# install_optional PURPOSE NEEDS: without apt, it only names what is missing. With OPENMOSIX_CI=1 nothing is optional.
+install_optional() {
+    # shellcheck disable=SC2046
+    if [ "$(package_manager)" = apt-get ] || [ "${OPENMOSIX_CI:-}" = 1 ]; then
+        install_missing "$@"
+    elif packages=$(local_names $(missing_packages "$2")) && [ -n "$packages" ]; then
+        say "some of $1 cannot run without these packages: $packages"
+    fi
 }
 
 set_up_packages() { install_missing "the daemon and the virtual cluster" "$RUNTIME_NEEDS"; }

@@ -42,7 +42,7 @@ set_up_packages
 set_up_criu "$root/.criu"
 [ "$goal" != node ] || exit 0
 
-install_missing "compiling" "/usr/bin/g++=build-essential"
+install_missing "compiling and the virtual network" "/usr/bin/g++=build-essential /usr/sbin/tc:/sbin/tc=iproute2"
 [ "$goal" != lab ] || exit 0
 
 sh "$here/test_packages.sh"

@@ -1,19 +1,23 @@
 #!/bin/sh
-# Installs the programs that the tests run, if they are missing.
+# Installs the programs that the tests run, if they are missing. pytest skips a test whose program it lacks.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/say.sh"
 . "$here/packages.sh"
 
-install_missing "the tests" "
+install_optional "the tests" "
 /usr/bin/vim.tiny=vim-tiny
 /usr/bin/less=less
+/bin/dash=dash
+/usr/bin/node=nodejs
+/usr/lib*/libc.a:/usr/lib/*/libc.a=libc6-dev
 /usr/bin/script=bsdutils
 /usr/bin/tmux=tmux
 /usr/bin/time=time
 /usr/bin/Rscript=r-base-core
 /usr/bin/octave-cli=octave
 /usr/lib/python3*/*-packages/joblib=python3-joblib
+/usr/lib/python3*/*-packages/multiprocess=python3-multiprocess
 /usr/bin/btrfs:/bin/btrfs=btrfs-progs
 /usr/sbin/mkfs.xfs:/sbin/mkfs.xfs=xfsprogs
 /usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs

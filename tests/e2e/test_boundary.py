@@ -16,6 +16,7 @@ from omprotocol.errors import MosixError
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_job_limits import scope  # noqa: F401
 from tests.e2e.test_recall import where, why_it_came
+from tests.support.capabilities import require
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.local_guests import bring_home_as_local_guest
@@ -345,6 +346,7 @@ def test_the_mount_table_follows_home(home, shell):
 
 
 @pytest.mark.slow
+@pytest.mark.needs("javac")
 def test_javac_stays_away(home):
     home.path_of("/tmp/A.java").write_text("class A {}")
     with shell_away(home, "moved") as shell:
@@ -440,6 +442,7 @@ def test_only_landlock_keeps_a_process_with_no_new_privs_at_home(home):
 
 @pytest.fixture(scope="module")
 def programs(lab):
+    require("libc.a")
     builds = {
         "dynamic": ["interrupted.c", "-pthread"],
         "static": ["interrupted.c", "-pthread", "-static"],

@@ -51,6 +51,7 @@ def test_one_library_has_frame_pointers() -> None:
 
 
 @pytest.mark.parametrize("options", [FRAME_POINTERS, slow("-O2"), slow("-O3 -fstack-protector-strong")])
+@pytest.mark.needs("libc.a")
 def test_cancellation_points_are_found_however_they_are_compiled(home: Node, options: str) -> None:
     check_signals(home, built(home, "interrupted", *WRAPPED, *options.split()))
 

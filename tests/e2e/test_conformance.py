@@ -11,6 +11,7 @@ from omlab.cluster import Cluster
 from tests.conformance.conversation import Run, Verdict, install
 from tests.conformance.old_kernel import oldest_kernel
 from tests.conformance.rows import Row, all_rows, build, chosen
+from tests.support.capabilities import require
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -62,6 +63,7 @@ SLOW_ROWS = [
     ("usage/parent", "away, home"),
     ("watches/inotify_begun_away", "away"),
 ]
+NEEDS = {"usage/timed": ["time"], "screens/vi": ["vim.tiny"]}
 IN_PLACE = [
     ("trees/executed_state", "away, home"),
     ("paths/tmpfile_linked", "away, on, home"),
@@ -102,6 +104,7 @@ def rows(shared_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> d
     ("title", "way"), [*ROWS, *(slow(*row) for row in SLOW_ROWS)], ids=[title for title, _ in ROWS + SLOW_ROWS]
 )
 def test_the_row_passes(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
+    require(*NEEDS.get(title, ()))
     verdict = Run(cluster, rows[title], way).verdict()
     assert (verdict.result, verdict.text) == ("pass", "")
 

@@ -20,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, read_line, start
+from tests.support.capabilities import require
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.fault_lab import barring, held
 from tests.support.placed_lab import PLACING, is_placed, processes_named, send_signal, wait_until_placing
@@ -282,6 +283,7 @@ CASES = {
 }
 
 
+NEEDS = {"javac-counters": ["javac"], "killed-children": ["fuser"]}
 PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
 """These start on the host instead of moving."""
 NOT_AWAY_AT_THE_END = {
@@ -616,4 +618,5 @@ def last_answer(lab, server, name, *, is_away):
 
 @pytest.mark.parametrize("name", CASES)
 def test_the_difference_shows(lab, server, name):
+    require(*NEEDS.get(name, ()))
     assert [last_answer(lab, server, name, is_away=away) for away in (False, True)] == ["True", "False"]

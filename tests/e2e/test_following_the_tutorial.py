@@ -53,7 +53,7 @@ def type_in(lab):
         yield output_of
 
 
-@pytest.mark.needs("gcc", "jupyter-nbconvert")
+@pytest.mark.needs("gcc", "jupyter-nbconvert", "python3-ipykernel")
 @pytest.mark.timeout(600)
 def test_commands_print_what_the_tutorial_shows(lab, type_in):
     invitation = ""

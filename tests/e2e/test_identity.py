@@ -7,6 +7,7 @@ import pytest
 
 from tests.e2e.conftest import PROGRAMS, ask, migrate, start
 from tests.e2e.test_recall import where
+from tests.support.capabilities import require
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 FILES = """
@@ -22,6 +23,7 @@ PATHS = [*(f"ids/{name}" for name in IN_TMP.split()), *ELSEWHERE.split()]
 @pytest.fixture(scope="module")
 def programs(shared_cluster):
     """Builds the program in two ways, and makes two file systems whose files have the same inode numbers."""
+    require("libc.a")
     node = shared_cluster.nodes[1]
     node.run(["sh", "-ec", FILES])
     for name, options in (("dynamic", []), ("static", ["-static"])):

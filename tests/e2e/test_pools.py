@@ -48,7 +48,13 @@ def test_busy_workers_move_and_no_message_is_damaged(home: Node, kind: str, move
 
 @pytest.mark.parametrize(
     ("kind", "seed"),
-    [("fork", 1), slow("futures", 2), slow("joblib", 3), slow("queues", 4), slow("forkserver", 5)],
+    [
+        ("fork", 1),
+        slow("futures", 2),
+        slow("joblib", 3, needs=("python3-joblib",)),
+        slow("queues", 4),
+        slow("forkserver", 5),
+    ],
 )
 def test_no_task_of_a_wide_pool_is_lost_or_given_twice(cluster: Cluster, kind: str, seed: int) -> None:
     """OPENMOSIX_POOL_SEED chooses other orders, victims and moments."""

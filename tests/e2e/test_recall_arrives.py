@@ -291,6 +291,7 @@ def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None
         slow("removed", "move start change settle"),
     ],
 )
+@pytest.mark.needs("dash")
 def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: Node, change: str, steps: str) -> None:
     """They are root's, as in an upgrade.  "settle" makes the job a local guest."""
     install = "cd $(mktemp -d); chmod 755 .; mkdir lib; cp /bin/dash sh; cp /lib/x86*/libm.so.6 lib/libm.so; : > data"

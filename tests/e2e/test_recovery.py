@@ -19,6 +19,7 @@ import pytest
 from omlab.process import PIPE, TERMINAL, NodeProcess
 from tests.e2e.conftest import PROGRAMS, read_line, start
 from tests.e2e.conftest import ask as ask_process
+from tests.support.capabilities import require
 from tests.support.clusters import ask
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import PYTHON, FaultLab, Mover, held
@@ -570,6 +571,8 @@ def _pool_with_workers_away(
     lab: FaultLab, kind: str, *prefix: str, results: str = ""
 ) -> Iterator[tuple[NodeProcess, list[int]]]:
     """With `results`, the tasks are short."""
+    if kind not in ("pool", "executor"):
+        require(f"python3-{kind}")
     for name in ("long_task.py", "short_tasks.py"):
         lab.home.path_of(f"/tmp/{name}").write_bytes((PROGRAMS / name).read_bytes())
     argv = [*prefix, PYTHON, "/tmp/short_tasks.py" if results else "/tmp/long_task.py", kind, results]

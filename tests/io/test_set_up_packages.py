@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.capabilities import require
 from tests.support.paths import CHECKOUT
 
 SETUP = CHECKOUT / "setup"
@@ -39,7 +40,7 @@ def test_missing_build_packages_are_named_before_the_build(tmp_path, commands, a
 
 def test_a_missing_command_is_named_by_its_package_there(tmp_path):
     done = run_with(tmp_path, {"dnf": "exit 9"}, 'RUNTIME_NEEDS="/no/ip=iproute2 /no/ps=procps"; set_up_packages')
-    assert "as root: dnf install iproute procps-ng\n" in done.stderr
+    assert "as root: dnf install iproute iproute-tc procps-ng\n" in done.stderr
 
 
 def test_the_advice_names_only_what_brings_the_missing_file(tmp_path):
@@ -58,3 +59,15 @@ def test_a_criu_of_the_tested_minor_version_that_is_already_there_is_taken(tmp_p
     done = run_with(tmp_path, commands, f"set_up_criu {tmp_path}/own")
     assert (done.returncode == 0, (tmp_path / "own/bin/criu").exists()) == (is_taken, is_taken), done.stderr
     assert is_taken or "CRIU 4.1.1 is installed; CRIU_VERSION=system" in done.stderr
+
+
+@pytest.mark.parametrize(("ci", "status"), [("", 0), ("1", 1)])
+def test_a_missing_program_of_the_tests_is_named_and_stops_only_ci(tmp_path, ci, status):
+    done = run_with(tmp_path, {"dnf": "exit 9"}, f"OPENMOSIX_CI={ci}; install_optional tests /no=default-jdk-headless")
+    assert (done.returncode, ": java-devel\n" in done.stderr) == (status, True)
+
+
+@pytest.mark.parametrize("name", ["absent", "libabsent.a", "python3-absent"])
+def test_a_test_is_skipped_with_the_name_of_what_it_lacks(name):
+    with pytest.raises(pytest.skip.Exception, match=f"needs .* {name}$"):
+        require("sh", name)

@@ -5,10 +5,13 @@ probes are cached, and none leaves anything behind.
 """
 
 import functools
+import os
 import re
 import shutil
 import subprocess
 from pathlib import Path
+
+import pytest
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 FIRST_RELEASE = "d6686b3"
@@ -22,9 +25,27 @@ def _obstacle(function: str) -> str | None:
     return subprocess.check_output(["sh", "-euc", script], cwd=CHECKOUT, text=True, timeout=60).strip() or None
 
 
-def missing_commands(*commands: str) -> str | None:
-    """Return a skip reason unless all commands are installed."""
-    return next((f"needs the command {command}" for command in commands if shutil.which(command) is None), None)
+def missing_software(*names: str) -> str | None:
+    """Return a skip reason unless all are installed: commands, gcc's libNAME.a or libNAME.so, and python3-MODULE."""
+    return next(filter(None, map(_missing, names)), None)
+
+
+@functools.cache
+def _missing(name: str) -> str | None:
+    if name.startswith("python3-"):
+        is_there = any(Path("/usr").glob(f"lib*/python3*/*-packages/{name.removeprefix('python3-')}"))
+        return None if is_there else f"needs the package {name}"
+    if name.endswith((".a", ".so")):
+        link = ["gcc", "-shared", "-nostdlib", f"-l:{name}", "-o", os.devnull]
+        is_there = shutil.which("gcc") and subprocess.run(link, capture_output=True, check=False).returncode == 0
+        return None if is_there else f"needs gcc with {name}"
+    return None if shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin") else f"needs the command {name}"
+
+
+def require(*names: str) -> None:
+    """The marker `needs` for fixtures and shared code: skips the current test."""
+    if reason := missing_software(*names):
+        pytest.skip(reason)
 
 
 def missing_root() -> str | None:
@@ -39,7 +60,7 @@ def missing_fuse() -> str | None:
 
 def missing_lab() -> str | None:
     """Return a skip reason unless a virtual node can be created here."""
-    return _obstacle("lab_obstacle") or missing_commands("ip", "nsenter")
+    return _obstacle("lab_obstacle") or missing_software("ip", "nsenter")
 
 
 @functools.cache
@@ -81,7 +102,7 @@ MARKERS = {
     "criu": missing_criu,
     "browser": missing_browser,
     "history": missing_history,
-    "needs": missing_commands,
+    "needs": missing_software,
 }
 MAY_BE_MISSING = frozenset({"browser", "history"})
 """Requirements that setup cannot always provide. Their absence never fails a run."""

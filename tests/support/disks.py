@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 
 from omlab.node import Node
+from tests.support.capabilities import require
 from tests.support.tiers import slow
 
 RECOVERABLE = ("ext4", "xfs", "btrfs")
@@ -45,6 +46,7 @@ def shared_out(usual: str, kinds: tuple[str, ...] = ALL) -> list[object]:
 @contextlib.contextmanager
 def empty_disk(kind: str) -> Iterator[str]:
     """The path of a loop device with a new file system.  It is in memory, and goes once it is no longer mounted."""
+    require(_MAKE[kind][0], "losetup")
     with open(os.memfd_create("disk"), "r+b") as image:
         image.truncate(_SIZE_BYTES)
         path = f"/proc/{os.getpid()}/fd/{image.fileno()}"

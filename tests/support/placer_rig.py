@@ -37,6 +37,7 @@ from migrated.wire.standing_requests import JobHomeRequest, JobStatusRequest, Li
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import MosixError
+from tests.support.capabilities import require
 from tests.support.catching import MarkedProgram
 from tests.support.standing_lab import LIMIT_S, OWNER
 
@@ -100,6 +101,7 @@ class PlacerRig:
             directory.mkdir()
         self.records = placer_directory(self.run_dir, OWNER)
         self.reports: list[FromPlacer] = []
+        require("dash")
         self._shell = Path(shutil.copy("/bin/dash", top / "sh"))
         self._shims: dict[str, Process] = {}
         self._is_ending = False

@@ -3,6 +3,6 @@
 import pytest
 
 
-def slow(*values: object):
+def slow(*values: object, needs: tuple[str, ...] = ()):
     """The parameters of a variant that repeats what another variant, or a slower tier, shows."""
-    return pytest.param(*values, marks=pytest.mark.slow)
+    return pytest.param(*values, marks=[pytest.mark.slow, pytest.mark.needs(*needs)])

@@ -70,11 +70,13 @@ def test_pages_are_made_of_known_macros(path: Path) -> None:
         if line.startswith("."):
             assert line.split()[0] in (".TH", ".SH", ".TP", ".PP", ".nf", ".fi"), line
         assert re.fullmatch(r"(?:[^\\]|\\[-e&]|\\f[BIR])*", line), line
-    if shutil.which("groff"):
-        checked = subprocess.run(
-            ["groff", "-man", "-Tutf8", "-ww", "-z"], input=text, capture_output=True, text=True, timeout=60, check=True
-        )
-        assert checked.stderr == ""
+
+
+@pytest.mark.needs("groff")
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
+def test_groff_has_no_warning_about_a_page(path: Path) -> None:
+    groff = ["groff", "-man", "-Tutf8", "-ww", "-z"]
+    assert subprocess.run(groff, input=shown(path), capture_output=True, text=True, timeout=60, check=True).stderr == ""
 
 
 def test_the_page_of_the_settings_is_made_from_the_present_manual() -> None:

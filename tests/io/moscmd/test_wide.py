@@ -120,7 +120,7 @@ int main(void) { puts(syscall(425, 0, 0) && errno == ENOSYS ? "refused" : "allow
 """
 
 
-@pytest.mark.needs("gcc")
+@pytest.mark.needs("libasan.so")
 def test_only_libuv_below_a_runtime_does_without_io_uring(wide, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     variables = {"PATH": f"{tmp_path}:/usr/bin:/bin", PRELOAD_VARIABLE: str(install_library())}
@@ -506,10 +506,8 @@ def test_r_starts_workers_for_the_cluster_and_keeps_its_site_profile(wide, tmp_p
     assert wide("Rscript -e 'cat(1)'", R_PROFILE="mine.R") == ["mine", 1]
 
 
-@pytest.mark.needs("Rscript")
+@pytest.mark.needs("Rscript", "python3-joblib")
 def test_debians_r_and_joblib_count_the_cluster(wide):
-    if subprocess.run(["sh", "-c", "/usr/bin/python3 -c 'import joblib'"], capture_output=True).returncode:
-        pytest.skip("needs python3-joblib")
     jobs = "import joblib, multiprocessing as m; joblib.Parallel(-1)([joblib.delayed(int)()])"
     assert wide(f"/usr/bin/python3 -c '{jobs}; print(len(m.active_children()))'") == [CPUS]
     assert wide("Rscript -e 'cat(parallel::detectCores())'") == [CPUS]

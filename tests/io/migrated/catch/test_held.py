@@ -24,7 +24,7 @@ from migrated.ptrace.freezer import Freezer
 from omprotocol.reason import NO_REASON
 from tests.support.catching import MarkedProgram
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.needs("dash")]
 
 PARENT = """
 import ctypes, fcntl, os, resource, signal, sys

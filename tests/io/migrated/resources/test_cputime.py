@@ -19,6 +19,7 @@ from migrated.resources.cputime.hooks import find_account
 from migrated.resources.cputime.messages import TotalTime
 from migrated.resources.cputime.times import Account, Times
 from migrated.wire.messages import BodyEnded
+from tests.support.capabilities import require
 
 pytestmark = pytest.mark.root
 
@@ -56,6 +57,7 @@ def ask(process: Process, line: str = "") -> str:
 
 @pytest.fixture(params=["-pie", "-no-pie", "-static", "-static-pie"])
 def asker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Process]:
+    require("libc.a" if "static" in request.param else "gcc")
     command = ["gcc", request.param, "-xc", "-", "-o", tmp_path / "asker"]
     subprocess.run(command, input=ASKER, text=True, check=True, timeout=60)
     with start(tmp_path / "asker") as process:

@@ -165,6 +165,7 @@ def test_a_wait_below_a_signal_handler_is_refused(program: Path, file: Path) -> 
             hook_process(threads, {semaphores_of(process.pid)[0].bounds[0]})
 
 
+@pytest.mark.needs("libc.a")
 def test_a_static_program_moves_only_with_all_users_of_its_semaphore(tmp_path: Path, file: Path) -> None:
     with running(compiled(tmp_path, "-static"), file, "fork") as process:
         assert NO_LIBRARY in survey(children(process.pid)[0]).reasons

@@ -34,7 +34,7 @@ from omdiscd.placement.messages import (
 )
 from omlab.node import wait_for
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.needs("dash")]
 OWNER = JobOwner(1000, 1000)
 JOB = "echo ran"
 AT_HOME, PLACED = "ran\n0\n", "42\n"
