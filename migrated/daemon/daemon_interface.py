@@ -54,6 +54,10 @@ class LocalNode(Protocol):
     def accepted_accounts(self) -> AcceptedAccounts:
         """Whose guests may have the uid of another account here."""
 
+    @property
+    def may_merge_pages(self) -> bool:
+        """The setting `merge_pages`."""
+
     def obstacle_to(self, node: int) -> str:
         """Return why this node's processes cannot run on `node`, judged by its profile; empty if they can."""
 

@@ -81,6 +81,7 @@ class Hosting:
             "address": self._node.listen_address,
             "ports": self._ports,
             "has_other_account": bool(await other_accounts(offer, self._node.accepted_accounts)),
+            "may_merge_pages": self._node.may_merge_pages,
             "run_dir": str(paths.run_dir),
             "state_dir": str(paths.state_dir),
             "identity": msgspec.to_builtins(self._node.identity),

@@ -182,6 +182,8 @@ class GuestSpec(msgspec.Struct):
     """Home's node ID, if it has one."""
     has_other_account: bool = False
     """A uid of the guest is another user's here.  So it does not get this node's /mfs, which has that user's rights."""
+    may_merge_pages: bool = False
+    """This node's setting `merge_pages`."""
 
     @property
     def is_local_guest(self) -> bool:

@@ -263,7 +263,7 @@ _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
 
 
 def is_merging_pages() -> bool:
-    """Whether the administrator has started the kernel's same-page merging, KSM.  That can change at any time."""
+    """Whether the kernel's same-page merging, KSM, runs.  That can change at any time."""
     with contextlib.suppress(FileNotFoundError), open("/sys/kernel/mm/ksm/run") as switch:
         return switch.read().strip() == "1"
     return False

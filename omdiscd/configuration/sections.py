@@ -56,6 +56,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `unequal_processors`: whether processes move to and from processors that differ in other features too.
     `accept_other_accounts`: whether a guest's uid may belong to another account here, or between which names.
     `pause_for_ids`: whether the machine may be paused while a returning child or thread gets its id.
+    `merge_pages`: whether KSM may merge the data that guests have inherited.
     For the other keys, see RecoveryTerms.
     """
 
@@ -77,6 +78,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     accept_other_accounts: AcceptedAccounts = False
     recover_inexact: bool = _RECOVERY.may_be_inexact
     pause_for_ids: bool = True
+    merge_pages: bool = False
 
     @property
     def recovery(self) -> RecoveryTerms:

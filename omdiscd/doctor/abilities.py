@@ -26,16 +26,19 @@ from migrated.probe.mounts import kinds_of_mounts
 from migrated.resources.identity.call_hooks import can_repeat_calls
 from omdiscd.balancing import speed
 from omdiscd.balancing.capacity import processors
+from omdiscd.configuration.config import load_config, section
+from omdiscd.configuration.sections import MigrationForm
 from omdiscd.doctor.finding import Finding
 from omdiscd.io.user_names import ordinary_accounts
 from omprotocol import timeouts
+from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 
 _SLOWEST_SPEED = STANDARD_SPEED / 10
 """An estimate of what the default time-outs allow for.  An emulated processor is slower."""
 _SLOWER_FILES = "jobs that are away use files more slowly"
 _NO_ROLLBACK = "a job that has changed files is not recovered if its host is lost"
-_NO_MERGING = "KSM is off, so guests share no forked data"
+_NO_MERGING = "{} is off, so guests share no forked data"
 _NOTIFY_LIMITS = {
     "inotify/max_user_instances": (128, "a job may be refused, or stay on its host, for want of an instance"),
     "inotify/max_user_watches": (8192, _SLOWER_FILES),
@@ -59,7 +62,7 @@ def check_abilities(paths: Paths) -> list[Finding]:
         *home_folders(accounts, kinds_of_mounts(os.getpid())),
         *c_library(),
         *notifications(Path("/proc/sys/fs")),
-        *_features(),
+        *_features(paths),
         *time_outs(own_speed * min(1.0, processors()), timeouts.scale()),
     ]
 
@@ -128,7 +131,16 @@ def notifications(sysctls: Path) -> list[Finding]:
     return _limited("notifications", limits, "the limits of inotify and fanotify suffice")
 
 
-def _features() -> list[Finding]:
+def _may_merge_pages(paths: Paths) -> bool:
+    try:
+        return section(
+            load_config(paths.config_file).migration, MigrationForm, paths.config_file, "migration"
+        ).merge_pages
+    except MosixError:  # the check of the configuration reports that
+        return False
+
+
+def _features(paths: Paths) -> list[Finding]:
     if os.geteuid():
         return [Finding("features", "skipped", "only root can probe the kernel's optional features")]
     limits = []
@@ -139,7 +151,9 @@ def _features() -> list[Finding]:
         )
     fallbacks = [follows for feature, follows in _FALLBACKS.items() if not kernel_features.has(feature)]
     if not kernel_features.is_merging_pages():
-        fallbacks.append(_NO_MERGING)
+        fallbacks.append(_NO_MERGING.format("KSM"))
+    elif not _may_merge_pages(paths):
+        fallbacks.append(_NO_MERGING.format("merge_pages"))
     return _limited("features", limits, "; ".join(["programs can be placed", *fallbacks]))
 
 

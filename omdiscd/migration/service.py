@@ -517,6 +517,7 @@ class _Facts:
 
     def __init__(self, node: ThisNode, form: MigrationForm) -> None:
         self._node = node
+        self.may_merge_pages = form.merge_pages
         self.waived = form.waive_cpu_features
         self.accepted_accounts = form.accept_other_accounts
         self.profile = node.profile_of(node.number) or Profile()

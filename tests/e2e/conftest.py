@@ -30,7 +30,7 @@ def shared_cluster(run_label: str) -> Iterator[Cluster]:
     with Cluster(3, name=f"{run_label}-e2e", start_daemon=False) as made, shown_on_failure(made):
         for node in made.nodes.values():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as config:
-                config.write(FIRST_POINTS_ONLY)
+                config.write(FIRST_POINTS_ONLY + ("merge_pages = true\n" if node.number == 2 else ""))
         start_daemons(*made.nodes.values())
         stay(*made.nodes.values())
         for source in filter(Path.is_file, PROGRAMS.iterdir()):

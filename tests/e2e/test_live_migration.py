@@ -177,8 +177,8 @@ def test_forked_data_is_sent_once_and_stays_shared_at_home(home):
 
 
 @pytest.mark.skipif(not os.path.exists("/sys/kernel/mm/ksm/run"), reason="needs a kernel with KSM")
-def test_forked_data_may_be_merged_only_on_a_host_that_runs_ksm(cluster):
-    """Only the nodes' view of the switch is changed, and not the machine's kernel."""
+def test_forked_data_may_be_merged_only_on_a_host_that_allows_it_and_runs_ksm(cluster):
+    """Node 2 has `merge_pages`.  Only the nodes' view of the switch is changed, and not the machine's kernel."""
     home, switch = cluster.nodes[1], "/sys/kernel/mm/ksm/run"
 
     def marks_after_move(to):
@@ -188,8 +188,8 @@ def test_forked_data_may_be_merged_only_on_a_host_that_runs_ksm(cluster):
         return node.run(["sh", "-c", "grep -h '^VmFlags:.* mg' /proc/[0-9]*/smaps"], check=False).stdout.count("\n")
 
     with contextlib.ExitStack() as stack:
-        for node, value in ((cluster.nodes[2], 1), (cluster.nodes[3], 0)):
-            node.run(["sh", "-c", f"echo {value} >/tmp/ksm; mount --bind /tmp/ksm {switch}"])
+        for node in cluster.nodes[2], cluster.nodes[3]:
+            node.run(["sh", "-c", f"echo 1 >/tmp/ksm; mount --bind /tmp/ksm {switch}"])
             stack.callback(node.run, ["umount", "--lazy", switch])
         parent = stack.enter_context(start(home, PYTHON, "/tmp/forked_data.py", user="om"))
         pid, digest = ask(parent, "0 os.getpid()"), ask(parent, "0 digest()")

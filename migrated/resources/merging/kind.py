@@ -1,4 +1,4 @@
-"""Lets a host's kernel merge the equal pages of workers that have one parent, if KSM runs there.
+"""Lets a host's kernel merge the equal pages of workers that have one parent, if it has `merge_pages` and runs KSM.
 
 Each worker is restored with its own copy of what it has inherited.  Its mappings with such pages are marked
 MADV_MERGEABLE on arrival, and the marks are removed from everything that leaves the host.  A tree that has such marks
@@ -46,7 +46,7 @@ class GuestMerging(GuestSide):
 
     async def before_body(self, arrival: Arrival) -> None:
         inherited = arrival.prepare.section(InheritedPages).inherited_pages
-        if inherited and arrival.images_dir is not None and is_merging_pages():
+        if inherited and arrival.images_dir is not None and self.guest.spec.may_merge_pages and is_merging_pages():
             self._is_marked = _mark(arrival.images_dir, inherited)
 
     @contextlib.asynccontextmanager
