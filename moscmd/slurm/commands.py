@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +24,7 @@ from omprotocol.processor_count import cpu_count
 
 _MIB = 1 << 20
 _COMMAND_S = 25.0
-"""The two calls of scontrol that set the size must end within the minute that Slurm gives a health check."""
+"""Slurm may end a health check sooner.  The next one then repeats its work."""
 _TOO_LARGE = "Needs more than the cluster has now. Wait for its other nodes, or submit a smaller job."
 _COMMENTS_MAX = 100
 _NEW_RESERVATION = ("StartTime=now", "EndTime=2099-12-31", "Users=root", "Flags=LICENSE_ONLY")
@@ -44,10 +45,13 @@ class QueueNodes(NamedTuple):
 def slurm_config(as_json: bool) -> int:
     """Print slurm.conf.  As root, also write the scripts and drop-ins that it needs.  Raises MosixError."""
     directory = _directory()
+    text = files.slurm_conf(directory)
+    if _is_accepted(text + files.UPDATE_TIMEOUT):
+        text += files.UPDATE_TIMEOUT
     if as_json:
-        print_json("slurm-config", {"text": files.slurm_conf(directory)})
+        print_json("slurm-config", {"text": text})
     else:
-        print(files.slurm_conf(directory), end="", flush=True)
+        print(text, end="", flush=True)
     if not os.access(directory, os.W_OK):
         _say(f"this needs two scripts in {directory}. Install Slurm, and run the command as root to write them.")
         return EXIT_OK
@@ -93,6 +97,19 @@ def queue_nodes() -> QueueNodes:
 
 def _directory() -> Path:
     return Paths.from_environment().etc_dir.with_name("slurm")
+
+
+def _is_accepted(text: str) -> bool:
+    """Whether the installed Slurm takes this slurm.conf.  scontrol reads it even to print its version."""
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(text, file=file, flush=True)
+        command = ["scontrol", "--version"]
+        try:
+            environment = os.environ | {"SLURM_CONF": file.name}
+            subprocess.run(command, env=environment, capture_output=True, timeout=_COMMAND_S, check=True)
+        except (OSError, subprocess.SubprocessError):
+            return False
+    return True
 
 
 def _this_machine() -> SlurmSize:

@@ -27,6 +27,8 @@ MARK: Final = "Written by mosctl slurm-config."
 RESERVATION: Final = "openmosix"
 LARGEST: Final = SlurmSize(4096, 64 << 20)
 UPDATE_S: Final = 20
+UPDATE_TIMEOUT: Final = f"HealthCheckTimeout={UPDATE_S - 1}\n"
+"""Slurm 26.05 logs an error unless this is below the interval.  A release that lacks the key does not start with it."""
 
 _DAEMON_DROP_IN: Final = f"""\
 # {MARK}

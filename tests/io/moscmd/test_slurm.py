@@ -69,6 +69,17 @@ async def test_under_systemd_a_shutdown_kills_the_jobs_last(bench: CommandBench,
     assert "\nBefore=openmosix-checkpoints.service slurmctld.service\n" in drop_in.read_text()
 
 
+@pytest.mark.parametrize("is_known", [True, False])
+async def test_only_a_slurm_that_knows_the_time_out_gets_it(
+    bench: CommandBench, tmp_path: Path, is_known: bool
+) -> None:
+    unknown = "NoSuchKey" if is_known else "HealthCheckTimeout"
+    (tmp_path / "scontrol").write_text(f'#!/bin/sh\n! /bin/grep -q {unknown} "$SLURM_CONF"\n')
+    (tmp_path / "scontrol").chmod(0o755)
+    said = await bench.say(mosctl.main, "slurm-config")
+    assert said.out.endswith("HealthCheckInterval=20\n" + "HealthCheckTimeout=19\n" * is_known)
+
+
 async def test_somebody_elses_script_is_kept(bench: CommandBench, directory: Path) -> None:
     (directory / "job_submit.lua").write_text("-- the site's rules\n")
     said = await bench.say(mosctl.main, "slurm-config")
