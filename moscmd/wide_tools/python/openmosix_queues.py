@@ -22,8 +22,6 @@ import signal
 import struct
 import sys
 from collections import defaultdict, deque
-from multiprocessing.connection import Connection
-from multiprocessing.reduction import ForkingPickler
 from queue import Empty
 from time import monotonic
 from types import BuiltinFunctionType, FrameType, ModuleType, SimpleNamespace
@@ -54,7 +52,10 @@ _UNFINISHED = (
     "openMosix: process {pid} has ended before it had repeated its tasks after the loss of its host. The last task that"
     " it had taken may be missing, so check the results. mps --recovery names the files that were rolled back.\n"
 )
-_WORKER_LOOPS = ("multiprocessing.pool", "concurrent.futures.process", "loky.process_executor")
+_PACKAGES = ("multiprocessing", "multiprocess")
+"""The second is a copy of the first that pickles with dill."""
+_CONNECTIONS = {(f"{package}.connection", "Connection") for package in _PACKAGES}
+_WORKER_LOOPS = ("multiprocessing.pool", "multiprocess.pool", "concurrent.futures.process", "loky.process_executor")
 """The modules whose workers take tasks until they are told to end.  A program's own loop may end for any reason, such
 as a stop file or the time of day, and would then drop what it had taken.  So its calls are never repeated."""
 
@@ -94,7 +95,7 @@ class _Repeats:
     def take(self, is_result: bool, connection: Any) -> bytes | None:
         """The next logged task or result of this queue, if any."""
         self._read_new()
-        if not self._messages or type(connection) is not Connection or connection.closed:
+        if not self._messages or not _is_open_pipe(connection):
             return None
         messages = self._messages.get((os.getpid(), is_result, connection.fileno()))
         return messages.popleft() if messages else None
@@ -156,11 +157,11 @@ def _call_at_exit(function: Callable[[], None]) -> None:
 
 
 def adapt(module: ModuleType) -> None:
-    """Change multiprocessing.queues, or loky's module of that name, which has only a `put` of its own."""
+    """Change the module `queues` of one of `_PACKAGES`, or that of loky, which has only a `put` of its own."""
     module.SimpleQueue.put = _simple_put(module.SimpleQueue.put)
-    if module.__name__ == "multiprocessing.queues":
-        module.SimpleQueue.get = _simple_get(module.SimpleQueue.get)
-        module.Queue.get = _counted_get(module.Queue.get)
+    if module.__name__.partition(".")[0] in _PACKAGES:
+        module.SimpleQueue.get = _simple_get(module.SimpleQueue.get, module)
+        module.Queue.get = _counted_get(module.Queue.get, module)
         _keep_heap()
 
 
@@ -186,16 +187,16 @@ def _simple_put(original: Callable[..., None]) -> Callable[..., None]:
     return put
 
 
-def _simple_get(original: Callable[..., object]) -> Callable[..., object]:
+def _simple_get(original: Callable[..., object], module: ModuleType) -> Callable[..., object]:
     @functools.wraps(original)
     def get(self: Any) -> object:
         message = None if _is_undisturbed(self._rlock) and not hasattr(self, _KEPT) else _receive(self, None, None)
-        return original(self) if message is None else ForkingPickler.loads(message)
+        return original(self) if message is None else module._ForkingPickler.loads(message)
 
     return get
 
 
-def _counted_get(original: Callable[..., object]) -> Callable[..., object]:
+def _counted_get(original: Callable[..., object], module: ModuleType) -> Callable[..., object]:
     @functools.wraps(original)
     def get(self: Any, block: bool = True, timeout: float | None = None) -> object:
         if _is_undisturbed(self._rlock) and not hasattr(self, _KEPT):
@@ -204,7 +205,7 @@ def _counted_get(original: Callable[..., object]) -> Callable[..., object]:
         deadline = None if wait_s is None else monotonic() + wait_s
         message = None if self._closed else _receive(self, self._sem, deadline)
         if message is not None:
-            return ForkingPickler.loads(message)
+            return module._ForkingPickler.loads(message)
         return original(self, block, None if deadline is None else max(0.0, deadline - monotonic()))
 
     return get
@@ -219,7 +220,12 @@ def _is_undisturbed(lock: Any) -> bool:
 
 
 def _is_ordinary(lock: Any, connection: Any) -> bool:
-    return type(connection) is Connection and hasattr(lock, "_semlock") and not connection.closed
+    return hasattr(lock, "_semlock") and _is_open_pipe(connection)
+
+
+def _is_open_pipe(connection: Any) -> bool:
+    """A subclass or a wrapper may transfer its messages in another way."""
+    return (type(connection).__module__, type(connection).__name__) in _CONNECTIONS and not connection.closed
 
 
 def _is_remote(lock: Any, connection: Any) -> bool:

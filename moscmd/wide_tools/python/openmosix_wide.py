@@ -254,7 +254,7 @@ _QUEUES = "openmosix_queues"
 
 def _adapt_queues(module: ModuleType) -> None:
     """The adapter relies on private names of multiprocessing, so it is used only with releases that have them."""
-    if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 15):
+    if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 16):
         adapter = sys.modules.get(_QUEUES) or _load_queues()  # all kinds of queue share one log of tasks
         adapter.adapt(module)
 
@@ -271,6 +271,8 @@ def _load_queues() -> ModuleType:
 _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "joblib._parallel_backends": _adapt_joblib,
     "multiprocessing.queues": _adapt_queues,
+    "multiprocess.queues": _adapt_queues,
+    "loky.backend.queues": _adapt_queues,
     "joblib.externals.loky.backend.queues": _adapt_queues,
     "distributed.deploy.local": _adapt_local_cluster,
     "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", _Counts.cluster),

@@ -1,7 +1,7 @@
 """A pool with one worker in a long task, and two that wait for a task.
 
-The argument is "pool", "executor" or "joblib".  It prints the workers' PIDs.  After a line of input it begins the long
-task.  After another it adds more tasks, lets the long task end, and prints all results.
+The argument is "pool", "multiprocess", "executor" or "joblib".  It prints the workers' PIDs.  After a line of input it
+begins the long task.  After another it adds more tasks, lets the long task end, and prints all results.
 """
 
 import concurrent.futures
@@ -27,8 +27,8 @@ def square(number, flag):
 
 def submitter(kind):
     """Returns a function that starts a task, and that in turn returns a function which waits for the result."""
-    if kind == "pool":
-        pool = multiprocessing.Pool(WORKERS)
+    if kind in ("pool", "multiprocess"):
+        pool = (multiprocessing if kind == "pool" else __import__(kind)).Pool(WORKERS)
         return lambda function, *arguments: pool.apply_async(function, arguments).get
     if kind == "joblib":
         from joblib.externals.loky import get_reusable_executor

@@ -1,6 +1,6 @@
 """A pool that runs tasks of 10 ms from one line of input to the next.
 
-The arguments are "pool", "executor" or "joblib", and "equal" or "random" for the results.  It prints the workers' PIDs,
+The arguments are a kind of long_task.py, and "equal" or "random" for the results.  It prints the workers' PIDs,
 and in the end whether each task has been answered once, and rightly.  A worker ends on the file /tmp/stop-PID.
 """
 

@@ -350,6 +350,12 @@ def test_an_unknown_runtime_prints_nothing(wide):
     ast.parse((TOOLS / "python/openmosix_wide.py").read_text(), feature_version=(3, 7))
 
 
+def test_queues_are_adapted_only_in_known_releases(wide):
+    code = "import sys; sys.version_info = 3, $minor; import multiprocessing.queues as q"
+    code += "; print(hasattr(q.Queue.get, '__wrapped__'))"
+    assert wide(f'for minor in 7 8 15 16; do python -c "{code}"; done') == ["False", "True", "True", "False"]
+
+
 COUNTS_WORKERS = """
 import multiprocessing.process, runpy, sys
 start, started = multiprocessing.process.BaseProcess.start, []
