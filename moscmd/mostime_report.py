@@ -10,6 +10,7 @@ from collections import Counter
 from typing import Any, Final, NamedTuple
 
 from omprotocol.reason import HOME_HAD_ROOM, UNKNOWN
+from omprotocol.recovery_notices import slow_queue_notice
 
 PROGRAMS_SHOWN, CAUSES_SHOWN, NODES_SHOWN = 6, 8, 4
 SMALL_SHARE: Final = 0.05
@@ -49,7 +50,7 @@ def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
     unseen_away_s = _divide(times.away_s, programs, rows, is_home=False)
     away_s = sum(_away_s(row["cpu_s"]) for row in rows) + (unseen_away_s if unseen_away_s >= NOTICEABLE_S else 0.0)
     home_s = max(times.home_s, sum(row["cpu_s"].get(HOME, 0.0) for row in rows))
-    notes = []
+    notes = [slow_queue_notice(one["program"]) for one in programs if one.get("has_slow_queue")][:PROGRAMS_SHOWN]
     if times.left_running:
         left = f"{times.left_running} of its processes"
         notes.append(f"The command has left {left} running, so some CPU time may be missing.")

@@ -28,6 +28,15 @@ def stuck_pool_notice(group: int) -> str:
     return f"Its whole pool is stuck meanwhile, and killing only the worker may leave it so. {pool_end_advice(group)}"
 
 
+def slow_queue_notice(worker: str) -> str:
+    """For a pool's worker that the adapter of `mosrun --wide` has not reached.  `worker` begins the sentence."""
+    return (
+        f"{worker} lacks the fast queue, so each task costs more round trips, and with short tasks its pool does not "
+        "outlive a host. The fast queue needs mosrun --wide, CPython 3.8 to 3.15 without -E, -I or -S, and a pool of "
+        "multiprocessing, concurrent.futures, multiprocess, joblib or loky."
+    )
+
+
 def pool_end_advice(group: int) -> str:
     """A pool replaces its workers, so a list of PIDs would not do.  Has no final full stop."""
     if group <= 1:  # kill(1) gives -0 and -1 other meanings

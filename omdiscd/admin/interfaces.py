@@ -75,6 +75,11 @@ class Usage:
     descendants: Mapping[int, tuple[float, int]] = field(default_factory=dict)
     """For the root of a tree: the CPU seconds and resident bytes of the others, by PID."""
 
+    @property
+    def has_slow_queue(self) -> bool:
+        """See LockUse."""
+        return self.locks is not None and self.locks.has_slow_queue
+
 
 class MigrationControl(Protocol):
     """The part of the migration service that administration uses. No method may block the event loop."""

@@ -24,7 +24,7 @@ from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.reason import as_text
-from omprotocol.recovery_notices import NEEDS_CONSENT, consent_advice
+from omprotocol.recovery_notices import NEEDS_CONSENT, consent_advice, slow_queue_notice
 from omprotocol.timeouts import scaled
 
 PEER_VERB = "explain-guest"
@@ -89,7 +89,7 @@ class Explaining:
         host = away.node
         if (usage := await self._migration.usage(away.pid)) is not None and usage.is_waiting:
             return _plain(_waiting(pid, host, usage))
-        outlook = [] if usage is None else [usage.outlook.as_sentence(host)]
+        outlook = [] if usage is None else _outlook(host, usage)
         if away.pid != pid:
             reason = f"it moves together with its ancestor, process {away.pid}"
             return _plain(Explained(pid, [f"It runs on node {host}: {reason}.", *outlook], [], reason))
@@ -137,6 +137,10 @@ class Explaining:
         )
 
 
+def _outlook(host: int, usage: Usage) -> list[str]:
+    return [usage.outlook.as_sentence(host), *([slow_queue_notice("It")] if usage.has_slow_queue else [])]
+
+
 def _waiting(pid: int, host: int, usage: Usage) -> Explained:
     when = "when grace_s is over" if usage.kept_for_s is None else f"in {rough_duration(usage.kept_for_s)}"
     killed, recovered = f"it is killed there {when}", "it is recovered at home when recover_after_s is over"
@@ -144,7 +148,7 @@ def _waiting(pid: int, host: int, usage: Usage) -> Explained:
     text = [
         f"Process {pid} is waiting for node {host}, which cannot be reached.",
         f"It goes on by itself when node {host} answers again. Otherwise {otherwise}.",
-        usage.outlook.as_sentence(host),
+        *_outlook(host, usage),
         *([consent_advice(pid)] if usage.outlook.why_lost_code == NEEDS_CONSENT else []),
     ]
     return Explained(pid, text, [], f"it is waiting for node {host}")

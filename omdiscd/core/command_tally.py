@@ -51,7 +51,8 @@ class ProgramUse(msgspec.Struct):
     others have probably been missed.
 
     `cpu_s`: the CPU time that was measured, by node; 0 is home. `unmeasured`: by node, a weight for the program's share
-    of the CPU time that was used after the last measurements.
+    of the CPU time that was used after the last measurements. `has_slow_queue`: a run was a pool's worker that took
+    its tasks on another node without the fast queue of `mosrun --wide`.
     """
 
     program: str
@@ -61,6 +62,7 @@ class ProgramUse(msgspec.Struct):
     cpu_s: dict[int, float] = {}
     unmeasured: dict[int, float] = {}
     causes: list[CauseCount] = []
+    has_slow_queue: bool = False
 
 
 class RunMember(NamedTuple):
@@ -221,6 +223,11 @@ class CommandTally:
             for one, share in known.shares():
                 _add(one.run.program.use.cpu_s, node, share * (cpu_s - known.away_cpu_s))
             self._keep(pid, known).away_cpu_s = cpu_s
+
+    def used_slow_queue(self, pid: int) -> None:
+        """A moved process has taken tasks without the fast queue."""
+        if (known := self._processes.get(pid)) is not None:
+            known.run.program.use.has_slow_queue = True
 
     def moved(self, member: RunMember | int, node: int, descendants: Iterable[int] = ()) -> None:
         """A process has been moved to another node.  If it has ended since, `member` is only its PID."""

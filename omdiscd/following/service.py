@@ -22,6 +22,7 @@ from balancer.runs import TOO_SHORT
 from migrated.catch.describe import IN_CONTAINER, is_in_other_namespaces
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
+from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
 from omdiscd.balancing.facts import IMPORTING, NOT_SURVEYED, PASS_OF_PLACEABLE, STARTING_WORKER
 from omdiscd.balancing.plugin import Balancing
@@ -100,6 +101,7 @@ class Following:
         self._asked = self._answered = 0
         balancing.on_sample(self._sampled)
         migration.on_attempt(self._attempted)
+        migration.on_usage = self._used
         migration.recalls.on_recall = self._recalled
         placement.note_report = self._reported
 
@@ -261,6 +263,11 @@ class Following:
         else:  # it may have ended already
             for command in self._commands.values():
                 command.tally.moved(attempt.pid, attempt.target)
+
+    def _used(self, pid: int, usage: Usage) -> None:
+        if usage.has_slow_queue:
+            for command in self._commands.values():
+                command.tally.used_slow_queue(pid)
 
     def _recalled(self, pid: int, order: RecallOrder) -> None:
         for command in self._commands.values():

@@ -107,6 +107,8 @@ class Migration:
         self._memory: MemoryReserver | None = None
         self._moved: list[Moved] = []
         self._attempted: list[Callable[[Attempt], None]] = []
+        self.on_usage: Callable[[int, Usage], None] = lambda _pid, _usage: None
+        """Called with each result of `usage`."""
         self._turns = Turns()
         self._requested: dict[int, asyncio.Event] = {}
         """By PID, the move in progress that the verb `migrate` has requested.  The event is set when it is over."""
@@ -264,7 +266,9 @@ class Migration:
         else:
             return None
         others = status.member_uses if root == pid else {}
-        return Usage(*used, status.waiting, status.kept_for_s, status.outlook, bool(others), status.locks, others)
+        usage = Usage(*used, status.waiting, status.kept_for_s, status.outlook, bool(others), status.locks, others)
+        self.on_usage(pid, usage)
+        return usage
 
     async def move(
         self,

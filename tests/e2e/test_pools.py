@@ -109,6 +109,29 @@ def test_a_wide_queue_behaves_as_at_home_and_its_lock_stays_there(cluster: Clust
         assert ask(job, "terminated") == "right", home.path_of("/tmp/stderr-om").read_text()
 
 
+_ONE_WORKER = """
+import multiprocessing, os
+with multiprocessing.Pool(1) as pool:
+    print("ready", pool.apply(os.getpid), sep="\\n", flush=True)
+    input()
+    print(sum(pool.map(abs, range(5), 1)), flush=True)
+    input()
+"""
+
+
+@pytest.mark.parametrize(("option", "is_adapted"), [("-s", True), ("-E", False)])
+def test_a_worker_without_the_fast_queue_is_named(home: Node, option: str, is_adapted: bool) -> None:
+    command = "sh", "-c", 'mostime "$@" 2>&1', "-", *AS_IF_WIDE, PYTHON, option, "-c", _ONE_WORKER
+    with contextlib.closing(start(home, *command, user="om")) as pool:
+        request(home, "migrate", pid=(worker := int(read_line(pool))), to=2)
+        assert ask(pool, "go") == "10"
+        explained = request(home, "explain", pid=worker)["text"]
+        assert ask(pool, "end").startswith("mostime: ")
+        report = list(iter(lambda: read_line(pool), ""))
+    for lines in explained, report:
+        assert any("lacks the fast queue" in line for line in lines) != is_adapted, lines
+
+
 _ENDED_POOL = """
 import multiprocessing, signal, time
 signal.signal(signal.SIGINT, signal.default_int_handler)

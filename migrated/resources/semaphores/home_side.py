@@ -138,12 +138,14 @@ class HomeSemaphores(HomeSide):
             case SemaphoreCall(thread=thread):  # the thread asks again, if that copy ever runs again
                 session.link.post(SemaphoreResult(thread, -errno.ESRCH))
             case QueueCall() if is_current and len(self._tasks) < _CALLS_MAX:
+                self._meter.note_declared()
                 if message.operation is QueueOperation.PUT:
                     self.home.before_result()
                 self._spawn(self._serve_queue(message, session), "queue")
             case QueueCall(thread=thread):
                 session.link.post(QueueResult(thread, QueueOutcome.UNSERVED))
             case PipeWanted(relay=number):
+                self._meter.note_read()
                 source = relay.source if is_current and (relay := self.home.relays.find(number)) else None
                 session.link.post(PipeData(number, source.fetch(message) if isinstance(source, GuardedSource) else b""))
 
