@@ -460,7 +460,7 @@ def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(
         assert pool.wait() == 0
 
 
-@pytest.mark.parametrize("kind", ["pool", "multiprocess", slow("executor"), slow("joblib")])
+@pytest.mark.parametrize("kind", ["pool", slow("multiprocess"), slow("executor"), slow("joblib")])
 def test_the_workers_of_a_pool_repeat_their_short_tasks(lab: FaultLab, kind: str) -> None:
     with _pool_with_workers_away(lab, kind, *AS_IF_WIDE, results="equal") as (pool, workers):
         _until_tasks_are_logged(lab, workers)

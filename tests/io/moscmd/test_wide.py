@@ -356,6 +356,28 @@ def test_queues_are_adapted_only_in_known_releases(wide):
     assert wide(f'for minor in 7 8 15 16; do python -c "{code}"; done') == ["False", "True", "True", "False"]
 
 
+AS_IF_AWAY = """
+import multiprocess.queues, openmosix_queues as adapter
+adapter._is_undisturbed = lambda lock: False
+def receive(queue, *_):
+    adapter.may_repeat = adapter._is_open_pipe(queue._reader) and bool(adapter._repeats.offer())
+    with queue._rlock:
+        return queue._reader.recv_bytes()
+adapter._receive_from_home = type(receive)(receive.__code__, {"__name__": adapter.__name__, "adapter": adapter})
+with multiprocess.Pool(1) as pool:
+    print(pool.apply(lambda: adapter.may_repeat))
+own = multiprocess.SimpleQueue()
+own.put(lambda: 7)
+print(own.get()(), adapter.may_repeat)
+"""
+
+
+@pytest.mark.needs("python3-multiprocess")
+def test_with_multiprocess_only_a_pools_worker_may_repeat_its_tasks(wide):
+    """`receive` stands in for home.  A slow test of e2e/ recovers such a pool."""
+    assert wide(f"/usr/bin/python3 -c '{AS_IF_AWAY}'") == ["True", 7, "False"]
+
+
 COUNTS_WORKERS = """
 import multiprocessing.process, runpy, sys
 start, started = multiprocessing.process.BaseProcess.start, []
