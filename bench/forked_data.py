@@ -64,7 +64,8 @@ def _wait_for_merging() -> None:
 
 def measure(workers: int, megabytes: int) -> str:
     """The table.  Memory is counted from before the pool's start."""
-    with rig.nodes_on(["0,1"] * 3) as cluster, rig.daemons(cluster, '[balancing]\npolicy = "none"\n'):
+    settings = '[balancing]\npolicy = "none"\n[migration]\nmerge_pages = true\n'
+    with rig.nodes_on(["0,1"] * 3) as cluster, rig.daemons(cluster, settings):
         home, *hosts = cluster.nodes.values()
         idle_mb, idle_hosts_mb = _memory_mb(home), sum(map(_memory_mb, hosts))
         argv = [PYTHON, "-c", _JOB, str(workers), str(megabytes)]
