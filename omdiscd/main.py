@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import gc
 import os
 import resource
 import sys
@@ -48,9 +49,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _as_root("--restart-jobs", restart_jobs)
     notify_starting()
     # Most of the start-up time.  It must not count against systemd's unscaled time-outs, here or in an evacuation.
-    from omdiscd.lifecycle.startup import start
+    gc.disable()  # imports leave next to no garbage
+    from migrated.daemon import zygote
+    from migrated.linux.zygote_process import fork_zygote
 
     _set_limits()
+    fork_zygote(zygote.main, keeps_stderr=given.nodaemon)
+    from omdiscd.lifecycle.startup import start
+
+    gc.freeze()
+    gc.enable()
     return start(given.interface, given.multicast_ttl, finds_map=given.find_map, detaches=not given.nodaemon)
 
 

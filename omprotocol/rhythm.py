@@ -40,6 +40,12 @@ PACE = Pace()
 """This process's.  The daemon slows it down while programs are placed."""
 
 
+def shift_phase() -> None:
+    """In a fork of the daemon: beat at other times, or the daemon's samples would find this process running."""
+    global PHASE_S
+    PHASE_S += BEAT_S / 8
+
+
 def next_beat_s(now_s: float, every_s: float = BEAT_S) -> float:
     """The time of the first beat after `now_s`: a multiple of `every_s`, plus the phase."""
     return (math.floor((now_s - PHASE_S) / every_s) + 1) * every_s + PHASE_S

@@ -11,7 +11,6 @@ import functools
 import os
 import signal
 import struct
-import subprocess
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -103,7 +102,7 @@ def _wrap(owner: type, name: str, probe: Callable[..., Any]) -> None:
     setattr(owner, name, lambda *arguments, **options: probe(original, *arguments, **options))
 
 
-def _run_zygote() -> int:
+def _run_zygote(main: Callable[[], int] = zygote.main) -> int:
     def warm_up(original: Callable[[], None] = zygote.warm_up) -> None:
         original()  # first, or its made-up messages would be counted
         _wrap(ProxyConnection, "take", _take)
@@ -114,16 +113,9 @@ def _run_zygote() -> int:
     os.register_at_fork(after_in_child=_trace_fd.cache_clear)  # a helper closes what it has inherited
     zygote.warm_up = warm_up
     zygote.SHIMS["placer"] = functools.partial(_profiled, zygote.SHIMS["placer"])
-    return zygote.main()
-
-
-def _popen(original: Callable[..., None], process: object, argv: list[str], *more: Any, **options: Any) -> None:
-    is_zygote = argv[-1] == zygote.__name__
-    original(process, [sys.executable, "-I", __file__, "zygote"] if is_zygote else argv, *more, **options)
+    return main()
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] == ["zygote"]:
-        sys.exit(_run_zygote())
-    _wrap(subprocess.Popen, "__init__", _popen)
+    zygote.main = _run_zygote
     sys.exit(daemon_main())

@@ -37,6 +37,7 @@ from migrated.placer import main as placer_main
 from migrated.probe.status import ProcessVanished
 from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
+from omprotocol.rhythm import shift_phase
 
 PRIORITY = -19
 SHIMS: dict[str, Callable[[], int]] = {
@@ -54,6 +55,9 @@ _REQUEST_BYTES = 8192
 def main() -> int:
     """Fork shims on request until the daemon closes the socket."""
     set_title("zygote")
+    gc.freeze()  # a collection would copy the pages that it shares with the daemon
+    gc.enable()
+    shift_phase()
     try:
         os.setpriority(os.PRIO_PROCESS, 0, PRIORITY)
     except PermissionError:

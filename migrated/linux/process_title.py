@@ -27,6 +27,7 @@ NAMES: Final = frozenset(
 _PR_SET_NAME: Final = 15
 _ARGUMENTS: Final = slice(45, 47)
 """arg_start and arg_end of proc_pid_stat(5), counted from the state."""
+_ENVIRONMENT: Final = slice(47, 49)
 
 
 class _Title:
@@ -49,6 +50,12 @@ def set_title(role: str, subject: str | None = None) -> None:
     text = f"{PREFIX}{role} {_Title.subject}".rstrip().encode()[: max(0, room - 2)]
     # When the last byte is not NUL, the kernel shows the text up to the first NUL and no padding.
     ctypes.memmove(_Title.start, (text + b"\0").ljust(room), room)
+
+
+def erase_initial_environment() -> None:
+    """Overwrite the variables that this process got at exec, which `ps e` shows.  They must have been unset."""
+    start, end = map(int, read_stat_line("self")[1][_ENVIRONMENT])
+    ctypes.memset(start, 0, end - start)
 
 
 def is_helper(tid: int, *roles: str) -> bool:

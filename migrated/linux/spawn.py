@@ -11,15 +11,13 @@ import contextlib
 import json
 import os
 import signal
-import socket
-import subprocess
-import sys
 from collections.abc import Callable
 
 import msgspec
 
 from migrated.linux import process_title
 from migrated.linux.poll import until_readable
+from migrated.linux.zygote_process import ZygoteProcess, start_zygote
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -35,13 +33,6 @@ IDENTITY = b"identity "
 """Prefix of the request that makes the zygote prepare for TLS, which saves each shim 3 ms."""
 RELOAD_SIGNAL = signal.SIGURG
 """Tells a shim that one of the daemon's files has changed.  Harmless to a shim that has no handler yet."""
-_PASSED_ON = (
-    "OPENMOSIX_CRIU_DIR",
-    "OPENMOSIX_SHIM_LOG",
-    "OPENMOSIX_RUN_DIR",
-    "OPENMOSIX_STATE_DIR",
-    "OPENMOSIX_ETC_DIR",
-)
 _LINE_BYTES = 4096
 
 
@@ -51,15 +42,16 @@ class Shims:
     def __init__(self, identity: Callable[[], Identity] | None = None) -> None:
         self._identity = identity
         self._running: dict[int, int] = {}
-        self._zygote: _Zygote | None = None
+        self._zygote: ZygoteProcess | None = None
         self._fork_lock = asyncio.Lock()
 
     def prepare(self) -> None:
         """Start the zygote, so that the first shim need not wait for it.  Returns at once."""
         if self._zygote is None:
-            self._zygote = _Zygote()
+            self._zygote = start_zygote()
             if self._identity is not None:
-                self._zygote.requests.send(IDENTITY + msgspec.json.encode(self._identity()))
+                with contextlib.suppress(BrokenPipeError):  # it was killed; `start` reports that, and replaces it
+                    self._zygote.requests.send(IDENTITY + msgspec.json.encode(self._identity()))
 
     async def start(self, name: str, specification: bytes, ended: Callable[[], None]) -> str:
         """Start the shim `name` ("home" or "guest") and return its first line of output.
@@ -144,42 +136,6 @@ class Shims:
         asyncio.get_running_loop().remove_reader(pidfd)
         os.close(pidfd)
         ended()
-
-
-class _Zygote:
-    """This daemon's zygote process.  It has a cleared environment and takes its requests from one socket."""
-
-    def __init__(self) -> None:
-        self.requests, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.requests.setblocking(False)
-        environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
-        environment.update({name: os.environ[name] for name in _PASSED_ON if name in os.environ})
-        self._process = subprocess.Popen(
-            [sys.executable, "-I", "-m", "migrated.daemon.zygote"],
-            stdin=theirs.fileno(),
-            stdout=subprocess.DEVNULL,
-            cwd="/",
-            env=environment,
-            start_new_session=True,
-        )
-        theirs.close()
-        self._asked = self.answers = 0
-
-    async def fork(self, name: str, descriptors: list[int]) -> int:
-        """The PID of a new shim.  One for a request that was cancelled gets no specification, and exits."""
-        socket.send_fds(self.requests, [name.encode()], descriptors)
-        self._asked += 1
-        while reply := await asyncio.get_running_loop().sock_recv(self.requests, _LINE_BYTES):
-            self.answers += 1
-            if self.answers == self._asked:
-                return int(reply)
-        raise OSError("the zygote has ended")
-
-    def end(self) -> None:
-        """Kill and reap the zygote.  The shims keep running."""
-        self.requests.close()
-        self._process.kill()
-        self._process.wait()
 
 
 def tell_pid() -> bool:

@@ -8,9 +8,12 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from migrated.probe.maps import read_layout
+from migrated.probe.status import state_of
 from omdiscd.wire.header import MAGIC, DatagramHeader, pack_header
 from omdiscd.wire.messages import Pulse, encode_message
 from omdiscd.wire.seal import Sealer, key_id
@@ -91,6 +94,27 @@ def test_debug_lines_come_and_go_with_a_signal(one: OneDaemon, two: OneDaemon) -
     one.wait_for(lambda _status: "membership.heard kind=" in one.log.read_text())
     one.process.send_signal(signal.SIGUSR1)
     one.wait_for(lambda _status: "daemon.debug debug=False" in one.log.read_text())
+
+
+@pytest.mark.root
+def test_the_zygote_is_a_fork_without_the_daemons_key_and_variables(one: OneDaemon) -> None:
+    one.write_key(key := os.urandom(len(KEY)))
+    one.start()
+    daemon = Path(f"/proc/{one.status()['pid']}")
+    child = (daemon / "task" / daemon.name / "children").read_text().split()[0]
+    zygote = Path(f"/proc/{child}")
+    one.wait_for(lambda _status: not (zygote / "environ").read_bytes().strip(b"\0"))
+    os.kill(int(child), signal.SIGSTOP)
+    try:
+        one.wait_for(lambda _status: state_of(int(child)) == "T")
+        assert (zygote / "comm").read_text() == "om-zygote\n"
+        assert (zygote / "auxv").read_bytes() == (daemon / "auxv").read_bytes(), "an exec would change the addresses"
+        assert os.getsid(int(child)) == int(child)
+        with (zygote / "mem").open("rb", buffering=0) as memory:
+            for part in read_layout(int(child)):
+                assert part.flags != "rw-p" or key not in os.pread(memory.fileno(), part.end - part.start, part.start)
+    finally:
+        os.kill(int(child), signal.SIGCONT)
 
 
 def test_a_second_daemon_on_the_machine_is_refused(one: OneDaemon) -> None:

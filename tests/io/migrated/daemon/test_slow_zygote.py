@@ -16,12 +16,12 @@ async def test_a_zygote_that_is_still_loading_is_not_replaced(monkeypatch: pytes
     shims, ended = spawn.Shims(), asyncio.Event()
     try:
         shims.prepare()
-        os.kill(zygote := shims._zygote._process.pid, signal.SIGSTOP)
+        os.kill(zygote := shims._zygote.pid, signal.SIGSTOP)
         monkeypatch.setattr(spawn, "START_TIMEOUT_S", 0.1)
         asyncio.get_running_loop().call_later(0.5, os.kill, zygote, signal.SIGCONT)
         with pytest.raises(MosixError, match="did not start"):  # it is forked, and refuses the empty specification
             await shims.start("hold", b"", ended.set)
         await asyncio.wait_for(ended.wait(), 30)
-        assert shims._zygote._process.pid == zygote
+        assert shims._zygote.pid == zygote
     finally:
         shims.close()
