@@ -198,7 +198,7 @@ class Link(MessageLink):
     async def caught_up(self) -> None:
         """Wait until home has all of the guest's file writes, and no posted message is held back."""
         if self._behind is not None:
-            await self._behind.passed()
+            await self._behind.passed(lambda: self.is_closed)
 
     async def delivered(self) -> None:
         """Return when the peer has all that was posted, or the link is over.  Another task must be receiving."""

@@ -58,10 +58,15 @@ class WriteBarrier:
         self._is_over = True
         self._set_timer()
 
-    async def passed(self) -> None:
-        """Wait until the other node has caught up and no frame is held back."""
+    async def passed(self, is_link_closed: Callable[[], bool] = lambda: False) -> None:
+        """Wait until the other node has caught up and no frame is held back.
+
+        Invalidations, whose patience is limited, no longer matter once the link is closed.  A guest's writes still do.
+        """
         self._order.poll()
         while self._waiting or self.is_behind:
+            if self._order.patience_s < math.inf and is_link_closed():
+                return
             if not self._waiting:
                 self._drain_notifications()
             await asyncio.sleep(0.001)

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from migrated.core.compatibility import PROTOCOL
+from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, connected_pair, dial, serve
 from migrated.wire.framing import pack
 from migrated.wire.link import Link, LinkLost, has_expected_hello, peers_count
@@ -48,6 +49,23 @@ async def test_messages_of_any_size_arrive_before_the_end(links: Pair) -> None:
     with pytest.raises(LinkLost, match="the other side ended it"):
         await far.receive()
     await finishing
+
+
+@pytest.mark.parametrize("is_home", [True, False])
+async def test_a_closed_link_waits_for_writes_but_not_for_invalidations(is_home: bool) -> None:
+    ours, theirs = await connected_pair(IDENTITY, 1)
+    order = Order(patience_s=3600) if is_home else Order()
+    order.begins(1)
+    link = Link(ours, HELLO, order)
+    waiting = asyncio.create_task(link.caught_up())
+    ours.abort()
+    theirs.abort()
+    await turns()
+    assert waiting.done() == is_home
+    link.close()
+    await waiting
+    os.close(order.tell)
+    os.close(order.changed)
 
 
 async def test_a_peer_that_does_not_receive_holds_the_sender_back(links: Pair) -> None:
