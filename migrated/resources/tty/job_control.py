@@ -10,7 +10,7 @@ from migrated.core.errors import ProcessGone
 from migrated.criu.error import WANTS_TERMINAL
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.remote_calls import give_foreground
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import ProcessVanished, read_facts, stat_fields
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.relay.termios import read_size
 from migrated.resources.interface.home import Home
@@ -48,11 +48,11 @@ class TerminalJobControl:
 
     def is_in_foreground(self) -> bool:
         try:
-            facts = read_facts(self._home.pid)
+            group, session, _terminal, foreground = map(int, stat_fields(self._home.pid)[2:6])
         except ProcessVanished:
             return False
         # A session leader chooses the foreground group itself, so any group counts.
-        return facts.foreground_pgid == facts.pgid or (facts.sid == facts.pid and facts.foreground_pgid > 0)
+        return foreground == group or (session == self._home.pid and foreground > 0)
 
     def keep_foreground(self) -> bool:
         relay, deputy = self._home.relays.terminal, self._home.deputies.get(self._home.pid)
