@@ -51,7 +51,12 @@ def next_beat_s(now_s: float, every_s: float = BEAT_S) -> float:
     return (math.floor((now_s - PHASE_S) / every_s) + 1) * every_s + PHASE_S
 
 
+def until_beat_s(every_s: float) -> float:
+    """The time from now until the next beat of period `every_s`."""
+    now_s = asyncio.get_running_loop().time()
+    return next_beat_s(now_s + _EARLY_S, every_s) - now_s
+
+
 async def next_beat(every_s: float = BEAT_S) -> None:
     """Sleep until the next beat of period `every_s`."""
-    now_s = asyncio.get_running_loop().time()
-    await asyncio.sleep(next_beat_s(now_s + _EARLY_S, every_s) - now_s)
+    await asyncio.sleep(until_beat_s(every_s))

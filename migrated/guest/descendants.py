@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import signal
@@ -14,6 +13,7 @@ import msgspec
 from migrated.core.errors import ProcessGone
 from migrated.jail.interface import TreeJail
 from migrated.linux.procfs import innermost_id
+from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.maps import read_status
 from migrated.probe.status import state_of
 from migrated.wire.messages import REMOTE_CHILDREN, ChildForked, DescendantGone, DescendantStopped, Message, Signal
@@ -45,7 +45,7 @@ class GuestDescendants:
                 self._pidfds[pid] = os.pidfd_open(host_pids[pid])
                 self.host_pids[pid] = host_pids[pid]
 
-    async def watch(self, post: Callable[[Message], None]) -> None:
+    async def watch(self, post: Callable[[Message], None], idle: IdleWatch) -> None:
         """Until cancelled, report the first new child, and each descendant that stops, continues or is reaped."""
         while self._pidfds or self._check_at_s is not None:
             for message in self.new_child_reports():
@@ -59,7 +59,7 @@ class GuestDescendants:
                 if self._reported_stopped.get(pid) != stopped:
                     self._reported_stopped[pid] = stopped
                     post(DescendantStopped(pid=pid, stopped=stopped))
-            await asyncio.sleep(_POLL_S)
+            await idle.next_poll(_POLL_S)
 
     def new_child_reports(self) -> list[ChildForked]:
         """One ChildForked message when a process without a deputy is first found; otherwise nothing."""

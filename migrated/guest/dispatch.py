@@ -65,6 +65,8 @@ class GuestDispatcher:
 
     def _overtake(self, message: Message) -> bool:
         """Handle the message now, if it need not wait for earlier orders."""
+        if not isinstance(message, LeaseGranted):
+            self._guest.idle.end()
         if may := self._may_overtake(message):
             self._handle(message)
         return may

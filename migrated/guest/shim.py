@@ -11,7 +11,7 @@ import errno
 import logging
 import socket
 
-from migrated.core.lease import GuestLease
+from migrated.core.lease import GuestLease, renew_after_s
 from migrated.core.reasons.staying import Why
 from migrated.guest.body import BodyMaker, begin_body, complete_body
 from migrated.guest.commit import start_body, wait_for_commit
@@ -123,10 +123,15 @@ class GuestShim:
         guest, departures = self._guest, self.departures
         keeper = LeaseKeeper(guest.spec.pid, lease, guest.link, departures.lease_lapsed, departures.lease_renewed)
         supervisor = GuestSupervisor(guest, departures, keeper.granted)
+
+        def tick() -> bool:
+            guest.idle.check(guest.threads, renew_after_s(lease.lease_s))
+            return supervisor.tick()
+
         async with (
             in_background(self._maker.free()),
-            in_background(keeper.run(supervisor.tick)),
-            in_background(guest.descendants.watch(guest.link.post)),
+            in_background(keeper.run(tick)),
+            in_background(guest.descendants.watch(guest.link.post, guest.idle)),
         ):
             await supervisor.run()
 
@@ -146,6 +151,7 @@ class GuestShim:
         self._calls.close()
         self._maker.close()
         self.departures.rounds.end()
+        guest.idle.end()
         guest.descendants.close()
         guest.cleanup.close()
         guest.relays.close()

@@ -24,6 +24,7 @@ from migrated.jail.messages import (
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.mfs.client.held_requests import HeldRequest
+from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.status import state_of
 from migrated.processors.on_host import GuestTracing
@@ -56,6 +57,7 @@ class GuestState:
         self.started_jail: TreeJail | None = None
         self.started_events: JailEventQueue | None = None
         self.body = 0
+        self.idle = IdleWatch()
         self.descendants = GuestDescendants()
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
@@ -99,6 +101,10 @@ class GuestState:
     def pids(self) -> list[int]:
         """The tree by PIDs on this machine, the root first."""
         return [self.body, *(pid for pid in self.jail.pids() if pid != self.body)]
+
+    def threads(self) -> list[int]:
+        """The tree's threads, by their ids on this machine.  Raises ProcessGone."""
+        return [tid for pid in self.jail.pids() for tid in read_threads(pid)]
 
     def pids_by_name(self) -> dict[int, int]:
         """The living processes of the tree: PID at home -> PID on this machine."""

@@ -16,11 +16,13 @@ from functools import partial
 from typing import Any, TypeVar, get_args
 
 from migrated.core.commit_states import State
+from migrated.core.lease import renew_after_s
 from migrated.deputy.renice import SettingsWatch
 from migrated.home.recovery.terminal import show
 from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
+from migrated.probe.maps import read_threads
 from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
@@ -130,6 +132,7 @@ class HomeDispatcher:
             self.why_lost = str(error)
         finally:
             self.lost.set()
+            self._home.idle.end()
             if self._answers.full():
                 self._answers.get_nowait()
             self._answers.put_nowait(None)
@@ -194,6 +197,8 @@ class HomeDispatcher:
 
     def _call_handlers(self, message: Message) -> bool:
         """Returns whether the message has any."""
+        if not isinstance(message, LeaseRequest | UsageReport):
+            self._home.idle.end()
         if error := self._session.failed_write():
             self._give_up_writer(os.strerror(error))
             return True
@@ -259,11 +264,24 @@ class HomeDispatcher:
                 if number:
                     self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
             case UsageReport():
+                self._check_idle(message)
                 self._home.description.usage = message
                 if self._home.is_away:
                     self._follow_ids(message)
             case Resumed():
                 self._resuming -= 1
+
+    def _check_idle(self, usage: UsageReport) -> None:
+        """A moved job is idle at home if its usage is unchanged, and its deputies have not run."""
+        home = self._home
+        if usage == home.description.usage and home.is_away and not self._session.is_standing:
+            home.idle.check(self._threads_at_home, renew_after_s(home.spec.lease_s), parent=home.tree.facts.ppid)
+        else:
+            home.idle.end()
+
+    def _threads_at_home(self) -> Iterator[int]:
+        for pid in self._home.deputies:
+            yield from read_threads(pid)
 
     def _follow_ids(self, usage: UsageReport) -> None:
         home, living = self._home, [*usage.members, *usage.threads]

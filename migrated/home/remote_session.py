@@ -27,10 +27,11 @@ from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.server.caching.lookup_prefetch import JAIL_PATHS
+from migrated.mfs.server.caching.pausing_search import PausingSearch
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
+from migrated.mfs.server.standing.mapped_files import SearchingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
@@ -51,7 +52,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     if reservation.root == "mfs":
         _check_inotify(home.pid)
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
-    invalidations = SearchingOrder(ServerConfig().cache_s, MappedForWriting())
+    invalidations = SearchingOrder(ServerConfig().cache_s, mapped := PausingSearch())
     try:
         link = await connect(destination.address, ports.control, home.identity, destination.node, hello, invalidations)
     except BaseException:
@@ -73,7 +74,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         fence=JobFence(files := FileFence(), SOLE_JOB, home.pid),
         streamed=reservation.streamed,
     )
-    session.mapped = invalidations.mapped
+    session.mapped = mapped
     parts = [part for part in session.serving.enter(kind.serving(session) for kind in home.kinds) if part is not None]
     for_server = [end for part in parts for end in part.sockets]
     if session.has_file_server:

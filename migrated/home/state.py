@@ -52,6 +52,7 @@ from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.fence import SOLE_JOB
+from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.status import ProcessVanished, parent_of
 from migrated.probe.tree import Survey
 from migrated.processors.at_home import HomeTracing
@@ -176,6 +177,7 @@ class HomeState:
     """The current session, and the one opened by a move in progress."""
     lease: HomeLease = field(init=False)
     points: PointLedger = field(init=False)
+    idle: IdleWatch = field(default_factory=IdleWatch)
     tracing: HomeTracing | None = None
     """Set once this shim traces processes of the tree at home."""
     remote_children: RemoteChildren = field(init=False)

@@ -12,7 +12,7 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from functools import partial
 from typing import Any
 
@@ -43,6 +43,7 @@ from migrated.wire.messages import (
     Signal,
 )
 from migrated.wire.recall_messages import RecallWanted
+from omprotocol.rhythm import until_beat_s
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -91,6 +92,7 @@ class Supervisor:
         try:
             await self._until_over(dispatcher)
         finally:
+            self._home.idle.end()
             self._home.originals.descendants.unwatch()
             self._loop.remove_reader(self._pidfd)
             self._loop.remove_reader(self._home.originals.channel.fileno())
@@ -104,7 +106,7 @@ class Supervisor:
             while True:
                 event = event or asyncio.create_task(self._next_event(), name="body event")
                 awaited = {killed, event} if lost.done() and self._is_recoverable else {lost, killed, event}
-                await asyncio.wait(awaited, timeout=_WATCH_S, return_when=asyncio.FIRST_COMPLETED)
+                await self._until_poll(awaited)
                 if killed.done():
                     return self._original_killed()
                 if event.done():
@@ -125,6 +127,19 @@ class Supervisor:
             for task in (lost, killed, event):
                 if task is not None:
                     task.cancel()
+
+    async def _until_poll(self, awaited: Iterable[asyncio.Future[Any]]) -> None:
+        """Wait until one of `awaited` is done, or the next poll is due."""
+        if self._home.idle.is_idle and not self._needs_polls:
+            await asyncio.wait({*awaited, self._home.idle.next_check()}, return_when=asyncio.FIRST_COMPLETED)
+        else:
+            await asyncio.wait(awaited, timeout=until_beat_s(_WATCH_S), return_when=asyncio.FIRST_COMPLETED)
+
+    @property
+    def _needs_polls(self) -> bool:
+        """Whether something can change although the job is idle.  A signal does not make the proxy child run."""
+        home = self._home
+        return bool(self._closed) or home.remote_children.exist or any(kind.needs_polls() for kind in home.kinds)
 
     @property
     def _has_no_orphans_left(self) -> bool:

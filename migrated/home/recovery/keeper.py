@@ -26,6 +26,7 @@ from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 from omprotocol.reason import Reason
+from omprotocol.rhythm import until_beat_s
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -75,17 +76,25 @@ class PointKeeper:
                     if home.points.is_due() and not self._pages_lock.locked():
                         async with self._pages_lock:
                             await self._take_point()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._pause_s):
-                        await home.points.wanted.wait()
+                await self._until_poll()
         finally:
             self._points.end()
+
+    async def _until_poll(self) -> None:
+        """A silent host and any output end the idle state, so that only a point can be late, by one renewal."""
+        home = self._home
+        if home.idle.is_idle and self._is_in_touch and not home.points.is_holding:
+            await home.idle.next_check()
+            return
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._pause_s):
+                await home.points.wanted.wait()
 
     @property
     def _pause_s(self) -> float:
         points = self._home.points
         is_urgent = points.is_holding and points.schedule is not None and points.schedule.is_allowed(now() + _POLL_S)
-        return _HOLDING_POLL_S if is_urgent else _POLL_S
+        return _HOLDING_POLL_S if is_urgent else until_beat_s(_POLL_S)
 
     @property
     def _is_in_touch(self) -> bool:

@@ -129,6 +129,9 @@ class HomeFiles(HomeSide):
         self._written.close_late()
         self._busy.ask_for_recall()
 
+    def needs_polls(self) -> bool:
+        return self._kernel.has_files
+
     def poll(self) -> None:
         session = self.home.session
         is_on_a_host = self.home.is_away and session is not None and session.has_file_server

@@ -118,6 +118,10 @@ class KernelFiles:
         """For a restore in place: the body's descriptor of each alias -> the shim's descriptor to inject."""
         return {file.fd: self._fd_at(file.link, file.offset) for file in files if is_alias(file.link)}
 
+    @property
+    def has_files(self) -> bool:
+        return bool(self._fds)
+
     def is_recall_due(self, now_s: float) -> bool:
         """Whether poll(2) reports a change of one of the files, which it cannot do on a host.
 

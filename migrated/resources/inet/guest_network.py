@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 
 from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, only_acknowledges, parse, target_of
+from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.sockets.inet_diag import LISTENS, InetSocket, inet_sockets
 from migrated.probe.sockets.pending_connects import has_transient_socket
 from migrated.probe.sockets.state import CONNECTING
@@ -37,7 +38,7 @@ from migrated.resources.inet.replacement.own_calls import pull_from_closed, read
 from migrated.resources.inet.shortcuts import DIRECTIONS_MAX, Direction, Shortcuts
 from migrated.resources.inet.unread import take_datagrams, take_unaccepted
 from migrated.wire.message_link import MessageLink
-from omprotocol.rhythm import next_beat_s
+from omprotocol.rhythm import BEAT_S
 from omprotocol.timeouts import scaled
 
 _INSIDE_MAX = 4096
@@ -59,7 +60,8 @@ _OPEN = {1, 8}
 class GuestNetwork:
     """The network of one guest.  It forwards nothing until `configure` has been called."""
 
-    def __init__(self, link: MessageLink) -> None:
+    def __init__(self, link: MessageLink, idle: IdleWatch) -> None:
+        self._idle = idle
         self._network: BodyNetwork | None = None
         self._shortcuts = Shortcuts()
         self._link = link
@@ -70,7 +72,7 @@ class GuestNetwork:
         self._silenced: set[Direction] = set()
         """Of the stopped body's unfinished connects to itself: their packets are dropped."""
         self._bound: list[BoundSocket] | None = None  # home keeps its previous list until the first report
-        self._timer: asyncio.TimerHandle | None = None
+        self._polling: asyncio.Task[None] | None = None
         self._waiting: asyncio.TimerHandle | None = None
         self._is_forwarding = False
         self._unread: list[bytes] = []
@@ -103,7 +105,8 @@ class GuestNetwork:
         for frame in unread:
             self.frame(frame)
         self._loop.add_reader(self._network.tunnel, self._read)
-        self._poll_ports()
+        self.report_ports()
+        self._polling = self._loop.create_task(self._poll_ports(), name="bound ports")
 
     def add_shortcuts(self) -> None:
         """Let the kernel deliver the segments of the body's latest connections with itself."""
@@ -121,7 +124,7 @@ class GuestNetwork:
             return
         self._is_forwarding = False
         self._loop.remove_reader(self._network.tunnel)
-        for timer in (self._timer, self._waiting):
+        for timer in (self._polling, self._waiting):
             if timer is not None:
                 timer.cancel()
 
@@ -319,9 +322,10 @@ class GuestNetwork:
             return []
         return inet_sockets(self._network.diag, connections=connections)
 
-    def _poll_ports(self) -> None:
-        self.report_ports()
-        self._timer = self._loop.call_at(next_beat_s(self._loop.time()), self._poll_ports)
+    async def _poll_ports(self) -> None:
+        while True:
+            await self._idle.next_poll(BEAT_S)
+            self.report_ports()
 
     def _read(self) -> None:
         assert self._network is not None

@@ -38,7 +38,7 @@ from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.wire.messages import BodyEnded, Message
 from omprotocol.reason import Reason
-from omprotocol.rhythm import BEAT_S, next_beat
+from omprotocol.rhythm import BEAT_S
 
 
 class GuestInet(GuestSide):
@@ -47,7 +47,7 @@ class GuestInet(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._network = guest.cleanup.enter_context(contextlib.closing(GuestNetwork(guest.link)))
+        self._network = guest.cleanup.enter_context(contextlib.closing(GuestNetwork(guest.link, guest.idle)))
         self._ports = BindEmulator(self._network)
         self.emulators.append(self._ports)
         self._configured: Awaitable[None] | None = None
@@ -73,7 +73,7 @@ class GuestInet(GuestSide):
 
     async def run(self) -> None:
         while self._shared.held:
-            await next_beat(BEAT_S)
+            await self.guest.idle.next_poll(BEAT_S)
             self._shared.report_closed(self.guest.jail.pids())
 
     def handle(self, message: Message) -> None:

@@ -358,6 +358,10 @@ class HomeNetwork:
         """Whether nothing is lost if the captured body gets the real socket in place of this connection."""
         return stream.is_output_forwarded and stream.is_input_delivered and stream not in self._undelivered
 
+    @property
+    def has_inherited(self) -> bool:
+        return bool(self._inherited)
+
     def take_closed(self) -> list[InheritedSocket]:
         """Remove and return the inherited sockets that the body has closed, so that the deputies can close them too."""
         in_use = {id(stream.kept) for stream in self._streams} | {id(kept) for kept in self._ports.kept}

@@ -102,6 +102,9 @@ class HomeInet(HomeSide):
                 is_taken = self._network.is_taken(protocol, address, options)
                 session.link.post(PortReply(number, 0 if is_taken else address[1]))
 
+    def needs_polls(self) -> bool:
+        return self._network.has_inherited
+
     def poll(self) -> None:
         for kept in self._network.take_closed():
             self.home.close_in_deputies(kept.numbers)

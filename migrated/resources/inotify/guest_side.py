@@ -39,7 +39,7 @@ class GuestInotify(GuestSide):
 
     async def run(self) -> None:
         if self._is_served:
-            await self._watches.run(self.guest.body, self.guest.jail.pids)
+            await self._watches.run(self.guest.body, self.guest.jail.pids, self.guest.idle)
 
     async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
         watches = for_dump and not self._is_served and any(map(inotify_descriptors, pids))

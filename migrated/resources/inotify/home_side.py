@@ -75,6 +75,9 @@ class HomeInotify(HomeSide):
         if (state := self._states.get(self.home.session)) is not None:
             state.is_stopped = False
 
+    def needs_polls(self) -> bool:
+        return bool(self.backlog.descriptors)
+
     def poll(self) -> None:
         if not self.home.is_away:
             return

@@ -17,6 +17,7 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.jail.interface import TreeJail
 from migrated.jail.needs import JailNeeds
 from migrated.linux.seccomp_notify import InterceptedCall
+from migrated.probe.idle_watch import IdleWatch
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_table import GuestRelays
@@ -47,6 +48,10 @@ class Guest(Protocol):
     @property
     def body(self) -> int:
         """The root's PID on this machine, from `at_barrier` on."""
+
+    @property
+    def idle(self) -> IdleWatch:
+        """Suspends polls while the job is idle."""
 
     @property
     def home_revision(self) -> int:

@@ -16,7 +16,8 @@ from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.linux.credentials import Credentials
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
-from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.server.caching.pausing_search import PausingSearch
+from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.tree import Survey
 from migrated.relay.home_table import HomeRelays
 from migrated.wire.message_link import MessageLink
@@ -48,7 +49,7 @@ class Session:
     revision: int = field(default=0, init=False)
     file_server_pid: int | None = field(default=None, init=False)
     shared_locks: SharedLockPage | None = field(default=None, init=False)
-    mapped: MappedForWriting | None = field(default=None, init=False)
+    mapped: PausingSearch | None = field(default=None, init=False)
     release_files: ReleaseFiles = field(default_factory=lambda: lambda wait=True: None, init=False)
 
 
@@ -123,6 +124,10 @@ class Home(Protocol):
     @property
     def session(self) -> Session | None:
         """Where the body runs; None until the first move is complete."""
+
+    @property
+    def idle(self) -> IdleWatch:
+        """Suspends polls while the job is idle."""
 
     @property
     def is_away(self) -> bool:

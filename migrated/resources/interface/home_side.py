@@ -123,9 +123,14 @@ class HomeSide:
     def handle(self, message: Message, session: Session) -> None:
         """Act on a message of a type in `handles`, without blocking.  The dispatcher has recorded the effect."""
 
+    def needs_polls(self) -> bool:
+        """Whether `poll` looks for something that can change while the job is idle and its host sends nothing."""
+        return False
+
     def poll(self) -> None:
         """Look for changes that no event announces.  Called at least four times a second, except during a move.
 
+        Without `needs_polls`, it is called only once for each renewal of the lease while the job is idle.
         `home.is_away` is false if only orphans are left.
         """
 

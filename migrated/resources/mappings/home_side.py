@@ -16,12 +16,15 @@ import logging
 import os
 import time
 from collections.abc import Collection, Iterator
-from typing import Final
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
+from migrated.deputy.process_lock import LOCK_NAME
 from migrated.linux.clock import now
-from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.protocol.content_digests import TABLE_NAME
+from migrated.mfs.server.caching.pausing_search import PausingSearch
 from migrated.probe.file_users import (
     FileKey,
     has_other_user,
@@ -31,8 +34,9 @@ from migrated.probe.file_users import (
     open_files,
     opened_by,
 )
+from migrated.probe.other_holders import identity
 from migrated.resources.interface.errors import CannotMove
-from migrated.resources.interface.file_server import FileServerPart
+from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
@@ -89,7 +93,11 @@ class HomeMappings(HomeSide):
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
-        yield None
+        if session.mapped is None:
+            yield None
+        else:
+            with session.mapped.connected() as servers_end:
+                yield FileServerPart(lambda: FileServerArguments(), sockets=[servers_end])
         if session is self._departing:
             self.close()
 
@@ -145,6 +153,9 @@ class HomeMappings(HomeSide):
     def handle(self, message: Message, session: Session) -> None:
         if self.watch is not None and session is self._session:
             self.watch.freezing_until = now() + _FREEZING_S
+
+    def needs_polls(self) -> bool:
+        return bool(self._files)
 
     def poll(self) -> None:
         if self.watch is not None and self._departing is None:
@@ -226,14 +237,18 @@ class HomeMappings(HomeSide):
             self._watching().remove(file)
         return watched.is_checked
 
-    async def _search_writers(self, server: int, mapped: MappedForWriting | None) -> None:
-        """No event announces a mapping made at home, so look for one from time to time."""
-        took_s = 0.0
+    async def _search_writers(self, server: int, mapped: PausingSearch | None) -> None:
+        """No event announces a mapping made at home, so look for one from time to time while the job reads files."""
+        home = self.home
+        await asyncio.sleep(_SEARCH_S)
         while True:
-            await asyncio.sleep(max(_SEARCH_S, took_s / _SEARCH_SHARE))
-            own = self.home.own_pids()
-            self._written_outside, took_s = await asyncio.to_thread(_timed_search, server, own, mapped)
+            with contextlib.nullcontext() if mapped is None else mapped.searching():
+                found = await asyncio.to_thread(_timed_search, server, home.own_pids(), mapped, home.pid, home.run_dir)
+            self._written_outside = found.written_outside
             self._ask_for_recall()
+            await asyncio.sleep(max(_SEARCH_S, found.took_s / _SEARCH_SHARE))
+            if mapped is not None and not found.has_files:
+                await mapped.pause()
 
     def _stop_search(self) -> None:
         if self._search is not None:
@@ -263,12 +278,24 @@ def _is_shared(file: FileKey, watched: WatchedFile, own: Collection[int]) -> boo
     return has_other_user(file, own, only_writers=not watched.is_writable) or watched.is_wanted
 
 
-def _timed_search(server: int, own: Collection[int], mapped: MappedForWriting | None) -> tuple[str, float]:
+class _Search(NamedTuple):
+    written_outside: str
+    has_files: bool
+    took_s: float
+
+
+def _timed_search(server: int, own: Collection[int], mapped: PausingSearch | None, pid: int, run_dir: Path) -> _Search:
     began_s, began_ns, files = time.thread_time(), time.time_ns(), data_files([server])
-    if mapped is not None and (mapped.takes_want() or files):
+    program = identity(f"/proc/{pid}/exe")  # nobody can write to it while the deputy runs
+    has_files = any(file != program and not _is_servers_own(Path(name), run_dir) for file, name in files.items())
+    if mapped is not None:
         mapped.publish(writable := mapped_for_writing(), began_ns)
         files = {file: name for file, name in files.items() if file in writable}
-    return written_outside(files, own), time.thread_time() - began_s
+    return _Search(written_outside(files, own), has_files, time.thread_time() - began_s)
+
+
+def _is_servers_own(file: Path, run_dir: Path) -> bool:
+    return file.name in (LOCK_NAME, TABLE_NAME) and file.is_relative_to(run_dir)
 
 
 def _opened_in(session: Session) -> Collection[FileKey]:

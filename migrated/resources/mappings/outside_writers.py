@@ -1,7 +1,8 @@
 """Finds the files that a tree reads with read(2) while another process writes to them through a mapping.
 
 No event tells a host of such writes, so its cache would keep the old contents.  Only reads /proc.  The home shim
-searches once a second, or less often if that would take more than 0.5 % of a processor.
+searches once a second, or less often if that would take more than 0.5 % of a processor.  It pauses while the job
+uses no such file.
 """
 
 from __future__ import annotations

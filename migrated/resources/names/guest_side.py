@@ -11,7 +11,7 @@ from migrated.linux.procfs import read_stat_line
 from migrated.probe.maps import as_process_gone
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.names.messages import NamesChanged
-from omprotocol.rhythm import BEAT_S, next_beat
+from omprotocol.rhythm import BEAT_S
 
 _POLL_S = 2 * BEAT_S
 _ARGUMENTS = slice(45, 49)
@@ -33,7 +33,7 @@ class GuestNames(GuestSide):
     async def run(self) -> None:
         reported: dict[int, tuple[bytes, list[str]]] = {}
         while True:
-            await next_beat(_POLL_S)
+            await self.guest.idle.next_poll(_POLL_S)
             for pid, host_pid in self._bodies.items():
                 with contextlib.suppress(ProcessGone):  # its exit is reported elsewhere
                     with as_process_gone(host_pid):

@@ -19,6 +19,7 @@ from migrated.jail.interface import TreeJail
 from migrated.linux.queues import unread_bytes
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.thread_activity import Activity
 from migrated.relay.ends import Post, Sink, hung_up
 from migrated.relay.guest_end import GuestRelay
@@ -105,7 +106,7 @@ class GuestFifos(PendingSyscalls):
         self._post: Post | None = None
         self._is_at_home = False
 
-    async def run(self, jail: TreeJail, post: Post, *, are_opens_intercepted: bool = False) -> None:
+    async def run(self, jail: TreeJail, post: Post, idle: IdleWatch, *, are_opens_intercepted: bool = False) -> None:
         """Poll for processes that wait at a FIFO and report them to home, until cancelled.
 
         `are_opens_intercepted`: the tree gets no FIFO open unnoticed, so only full scans look at its descriptors.
@@ -122,6 +123,9 @@ class GuestFifos(PendingSyscalls):
                 if self._found is None and (activity.may_have_blocked(pids) or is_urgent or is_full_scan):
                     holders = pids if is_full_scan or not are_opens_intercepted else []
                     await self._scan(pids, holders, post, asks_again=is_full_scan)
+                if idle.is_idle and not self._waiting:
+                    await idle.next_poll(every_s)
+                    continue
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(next_beat_s(loop.time(), every_s)):
                         await self._is_ready.wait()

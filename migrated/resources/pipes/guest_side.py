@@ -51,7 +51,7 @@ class GuestPipes(GuestSide):
         self._fifos.resume()
 
     async def run(self) -> None:
-        await self._fifos.run(self.guest.jail, self.guest.link.post)
+        await self._fifos.run(self.guest.jail, self.guest.link.post, self.guest.idle)
 
     def handle(self, message: Message) -> None:
         assert isinstance(message, FifoReady)

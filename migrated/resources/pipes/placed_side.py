@@ -47,7 +47,7 @@ class PlacedPipes(GuestPipes):
 
     async def run(self) -> None:
         if self._can_open_fifos:
-            await self._fifos.run(self.guest.jail, self._post, are_opens_intercepted=True)
+            await self._fifos.run(self.guest.jail, self._post, self.guest.idle, are_opens_intercepted=True)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         self._opens.take(listener, call, partial(self._open, asyncio.get_running_loop()))

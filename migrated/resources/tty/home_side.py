@@ -142,6 +142,9 @@ class HomeTerminal(HomeSide):
             self._deferred += 1
             self.home.defer(partial(self._set_modes_after_output, message.terminal))
 
+    def needs_polls(self) -> bool:
+        return self.home.relays.terminal is not None
+
     def poll(self) -> None:
         if self.home.is_away:
             self._synchronize()

@@ -51,7 +51,7 @@ from migrated.resources.unix.passed_files import PassedFiles
 from migrated.resources.unix.peer_emulation import GETSOCKOPT, PeerEmulation
 from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
-from omprotocol.rhythm import BEAT_S, next_beat
+from omprotocol.rhythm import BEAT_S
 
 _CLOSED_POLL_S = 10 * BEAT_S
 _ENDS_SENDING = 2
@@ -193,7 +193,7 @@ class GuestUnix(GuestSide):
     async def run(self) -> None:
         while True:
             self._report_closed()
-            await next_beat(BEAT_S if self.guest.relays.held_sockets else _CLOSED_POLL_S)
+            await self.guest.idle.next_poll(BEAT_S if self.guest.relays.held_sockets else _CLOSED_POLL_S)
 
     def _report_closed(self) -> None:
         """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
