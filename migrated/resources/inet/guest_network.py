@@ -60,8 +60,8 @@ _OPEN = {1, 8}
 class GuestNetwork:
     """The network of one guest.  It forwards nothing until `configure` has been called."""
 
-    def __init__(self, link: MessageLink, idle: IdleWatch) -> None:
-        self._idle = idle
+    def __init__(self, link: MessageLink, idle: IdleWatch | None = None) -> None:
+        self._idle = idle or IdleWatch()
         self._network: BodyNetwork | None = None
         self._shortcuts = Shortcuts()
         self._link = link
