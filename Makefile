@@ -11,7 +11,7 @@ WORKERS ?= 3
 FORMATS ?= deb rpm archive
 MOVES ?= 2000
 MARKED ?= not slow
-# A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
+# A worker takes whole files, in the order of their names: the long tests of e2e/acceptance/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
 PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup omcompat
 FAST_TESTS := tests/test_architecture.py tests/unit
@@ -72,7 +72,7 @@ combinations: setup-lab ## drawn parallel jobs under moves, saves and faults; an
 	$(BIN)/python -m tests.soak.combinations $(ARGS)
 
 stress: setup-lab ## programs that make calls and take signals without pause, moved MOVES times; 17 minutes (root)
-	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/test_restless_programs.py $(PYTEST_ARGS)
+	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/moves/test_restless_programs.py $(PYTEST_ARGS)
 
 fuzz: setup-venv ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.0.0

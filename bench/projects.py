@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bench.debian_sources import DebianSources
 from bench.rig import shell
 from omlab.node import Node
 from omlab.node_root import CHECKOUT
+from tests.support.debian_sources import DebianSources
 
 CACHE = CHECKOUT / "build/bench"
 C_COMPILER = ("gcc", "cc1", "as")

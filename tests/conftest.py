@@ -11,6 +11,7 @@ import shutil
 import signal
 from collections import Counter
 from collections.abc import Generator
+from pathlib import Path
 from typing import Any
 
 import hypothesis
@@ -34,6 +35,7 @@ hypothesis.settings.load_profile("untimed")
 _label = RunLabel()
 _leaks: list[str] = []
 _skipped: list[str] = []
+_E2E = Path(__file__).parent / "e2e"
 _EXCUSED = ("may_be_missing", True)
 
 
@@ -50,7 +52,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.path.parent.name == "e2e":
+    if item.path.is_relative_to(_E2E):
         item.add_marker(pytest.mark.criu)
 
 
@@ -58,7 +60,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Run the files that use the shared cluster last in e2e/, so that its daemons do not idle beside the others."""
     sharing = {item.path for item in items if "shared_cluster" in item.fixturenames}
-    items.sort(key=lambda item: (item.path.parent.name != "e2e", item.path in sharing))
+    items.sort(key=lambda item: (not item.path.is_relative_to(_E2E), item.path in sharing))
 
 
 def pytest_collection_finish() -> None:

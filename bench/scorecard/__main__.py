@@ -19,10 +19,10 @@ from pathlib import Path
 
 from bench import rig
 from bench.page import PAGE, write_table
-from bench.scorecard import toolsets
 from bench.scorecard.entries import Entry, entries
 from bench.scorecard.report import ALONE, LIMIT, OURS, Score, Scorecard, plot, resume, table
 from bench.scorecard.runs import RunSettings, run_once
+from tests.support import toolsets
 
 _RESULTS = "results.json"
 

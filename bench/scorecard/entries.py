@@ -9,8 +9,8 @@ from functools import partial
 
 from bench import projects
 from bench.rig import shell
-from bench.scorecard.toolsets import COMPILERS, JULIA, NODE, PYTHON, PYTORCH, R, Toolset
 from omlab.node import Node
+from tests.support.toolsets import COMPILERS, JULIA, NODE, PYTHON, PYTORCH, R, Toolset
 
 LABELS = {
     "pool": "multiprocessing.Pool",

@@ -11,12 +11,12 @@ from pathlib import Path
 
 from bench import rig
 from bench.own_work import start_accounting, timed
-from bench.scorecard import toolsets
 from bench.scorecard.entries import Entry
 from bench.scorecard.report import ALONE, LIMIT, OURS, ScoredRun, main_cause
 from bench.spread_jobs import one_core_each
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME
+from tests.support import toolsets
 
 _PROGRAMS = Path(__file__).resolve().with_name("programs")
 

@@ -1,7 +1,7 @@
 """`make browser`: visits every page and state of the view in Chromium, and saves screenshots in docs/screenshots.
 
-tests/e2e/test_view_in_browser.py covers an administrator's daily tasks.  This file covers the rest: keyboard use,
-actions on all nodes, other users, markup in names, and missing data.
+tests/e2e/acceptance/test_view_in_browser.py covers an administrator's daily tasks.  This file covers the rest:
+keyboard use, actions on all nodes, other users, markup in names, and missing data.
 """
 
 from __future__ import annotations

@@ -19,7 +19,6 @@ from pathlib import Path
 
 import msgspec
 
-from bench.debian_sources import DebianSources
 from omlab.kernel import reset_ignored_internal_signals
 from omlab.node_root import CHECKOUT
 from omprotocol.errors import MosixError
@@ -31,6 +30,7 @@ from tests.corpus.suites.catalogue import SUITES, Suite
 from tests.corpus.suites.judge import SuiteJudge
 from tests.corpus.trial import Trial, trial_cluster
 from tests.real.__main__ import install
+from tests.support.debian_sources import DebianSources
 
 _LAB = f"corpus{os.getpid()}"
 

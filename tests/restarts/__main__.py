@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 import sys
 
-from bench.scorecard import toolsets
 from omlab.kernel import reset_ignored_internal_signals
 from tests.real.__main__ import PAGE, install
 from tests.restarts.jobs import JOBS
 from tests.restarts.trial import RIGHT, WRONG_IN_SILENCE, try_jobs
+from tests.support import toolsets
 
 _BEGIN, _END = "<!-- table: make restarts -->", "<!-- end of the restarts -->"
 _HEADINGS = ["job", "workload", "saved", "after a reboot", "after a power cut"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.scorecard.toolsets import PYTHON, PYTORCH, Toolset
+from tests.support.toolsets import PYTHON, PYTORCH, Toolset
 
 SOURCES = Path(__file__).parent / "sources"
 STEPS = 30

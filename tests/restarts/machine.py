@@ -8,8 +8,8 @@ import os
 import struct
 from collections.abc import Iterator
 
-from bench.scorecard import toolsets
 from omlab.node import Node, wait_for
+from tests.support import toolsets
 from tests.support.clusters import own_cluster, stay
 
 JOBS_DIRECTORY = "/home/user/jobs"

@@ -1,4 +1,7 @@
-"""The reference of control verbs against the daemon's code. tests/e2e/test_control_verbs.py checks real answers."""
+"""The reference of control verbs against the daemon's code.
+
+tests/e2e/administration/test_control_verbs.py checks real answers.
+"""
 
 import re
 import sys

@@ -1,8 +1,8 @@
-"""docs/differences.md names a test in each row, and exactly the cases that tests/e2e/test_differences.py has."""
+"""docs/differences.md names a test in each row, and exactly the cases that test_differences.py has."""
 
 import re
 
-from tests.e2e.test_differences import CASES
+from tests.e2e.acceptance.test_differences import CASES
 from tests.support.paths import CHECKOUT
 
 

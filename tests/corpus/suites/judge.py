@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.debian_sources import DebianSources
 from omlab.node import Node
 from omprotocol.errors import MosixError
 from tests.corpus.suites import parts
@@ -24,6 +23,7 @@ from tests.corpus.suites.verdicts import DIFFERENT, Results, SuiteResult, WayRes
 from tests.corpus.trial import causes_in, faults_in, trial_cluster
 from tests.real.__main__ import install
 from tests.support.clusters import stay
+from tests.support.debian_sources import DebianSources
 
 _CHOSEN_TURNS = 20
 """Of a suite in one way, on average."""

@@ -1,0 +1,1 @@
+"""Forming, checking, watching and stopping a cluster."""

@@ -1,0 +1,1 @@
+"""What the balancer moves, and what it leaves at home."""

@@ -1,0 +1,1 @@
+"""Saving jobs to files, and restarting them."""

@@ -1,0 +1,1 @@
+"""Killed helpers, cut links and lost hosts."""

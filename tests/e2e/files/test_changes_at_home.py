@@ -1,0 +1,125 @@
+"""A job that is away neither hides a removal from watchers at home, nor misses a store to a mapping there."""
+
+# ruff: noqa: F811 - the fixtures are imported
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from omlab.node import Node
+from omlab.process import PIPE, NodeProcess
+from tests.e2e.conftest import PYTHON, ask, migrate, tmp_on_disk
+from tests.e2e.placement.test_placed_jobs import USER, WHERE, home, jobs, lab, shell  # noqa: F401
+from tests.support.tiers import slow
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+disk = tmp_on_disk("ext4")
+EVALUATES = """
+import ctypes, mmap, os, select, shutil, sys
+def watch(path):
+    libc = ctypes.CDLL(None)
+    assert libc.inotify_add_watch(fd := libc.inotify_init(), path.encode(), 0x400) > 0  # IN_DELETE_SELF
+    return fd
+for line in sys.stdin:
+    print(eval(line), flush=True)
+"""
+AWAY = ["placed", "moved"]
+
+
+@contextlib.contextmanager
+def python(home: Node, directory: str, how: str = "at home") -> Iterator[NodeProcess]:
+    """A process that evaluates each line of its input."""
+    launcher = {"at home": ["nomig"], "placed": ["mosrun", "-2"], "moved": ["nomig", "mosrun", "-l"]}[how]
+    with home.popen([*launcher, PYTHON, "-c", EVALUATES], user=USER, stdin=PIPE, stdout=PIPE) as process:
+        ask(process, f"os.chdir({directory!r})")
+        assert (process.pid in jobs(home)) == (how == "placed")
+        if how == "moved":
+            migrate(home, process, 2)
+        yield process
+
+
+def new_directory(home: Node, parent: str) -> str:
+    return home.run(["mktemp", "-d", "-p", parent], user=USER).stdout.strip()
+
+
+def is_reported(watcher: NodeProcess, watch: str, timeout_s: int = 10) -> bool:
+    """The time-out is shorter than any lease, and than the life of an idle link."""
+    return ask(watcher, f"bool(select.select([{watch}], [], [], {timeout_s})[0])") == "True"
+
+
+def test_a_watcher_learns_of_the_removal_of_what_an_ended_job_has_read(home: Node) -> None:
+    top = new_directory(home, "/tmp")
+    home.run(["sh", "-c", f"mkdir {top}/folder; echo text > {top}/folder/data"], user=USER)
+    assert shell(home, f'away "cat {top}/folder/data; {WHERE}"') == "text\naway\n"
+    with python(home, top) as watcher:
+        ask(watcher, "(folder := watch('folder')), (data := watch('folder/data')), shutil.rmtree('folder')")
+        assert is_reported(watcher, "folder")
+        assert is_reported(watcher, "data")
+
+
+@pytest.mark.parametrize("how", AWAY)
+def test_a_running_job_keeps_only_the_removed_directory_that_it_is_in(home: Node, how: str) -> None:
+    top, names = new_directory(home, "/tmp"), ("plain", "remade", "renamed", "used")
+    with python(home, top) as watcher, python(home, top, how) as job:
+        for name in names:
+            ask(watcher, f"os.makedirs('{name}/inner'), ({name} := watch('{name}/inner'))")
+            assert ask(job, f"os.listdir('{name}/inner')") == "[]"
+        ask(watcher, "open('file', 'w').close(), (file := watch('file')), os.mkdir('trash')")
+        ask(job, "os.chmod('file', 0o600), os.chdir('used/inner')")
+        ask(watcher, "os.rename('renamed', 'trash/renamed'), os.remove('file')")
+        ask(job, "'the file server has seen the rename'")
+        ask(watcher, "list(map(shutil.rmtree, ('plain', 'remade', 'trash', 'used'))), os.makedirs('remade/inner')")
+        assert [one for one in ("plain", "remade", "renamed", "file") if not is_reported(watcher, one)] == []
+        assert not is_reported(watcher, "used", 0)
+        assert ask(job, "os.listdir(), os.stat('.').st_nlink") == "([], 0)"
+        assert ask(job, f"os.chdir('{top}/remade/inner') or os.getcwd()") == f"{top}/remade/inner"
+        assert is_reported(watcher, "used")
+
+
+@pytest.mark.parametrize("how", AWAY)
+def test_a_job_comes_home_with_a_file_that_was_removed_there(home: Node, how: str) -> None:
+    top = new_directory(home, "/tmp")
+    with python(home, top) as watcher, python(home, top, how) as job:
+        ask(watcher, "os.mkdir('folder'), print('text', file=open('folder/file', 'w'), flush=True)")
+        ask(job, "(fd := os.open('folder/file', os.O_RDONLY))")
+        ask(watcher, "(file := watch('folder/file')), shutil.rmtree('folder')")
+        home.wait_for(lambda: "(deleted)" in ask(job, "os.readlink(f'/proc/self/fd/{fd}')"), "the host's lookup")
+        home.run(["migrate", str(job.pid), "home"])
+        assert ask(job, "os.read(fd, 4), os.close(fd)") == "(b'text', None)"
+        assert is_reported(watcher, "file")
+
+
+@pytest.mark.parametrize("parent", ["/dev/shm", "/tmp"], ids=["tmpfs", "disk"])
+@pytest.mark.parametrize("how", AWAY)
+def test_a_read_returns_what_a_mapping_at_home_has_stored_and_announced(home: Node, how: str, parent: str) -> None:
+    top, sizes = new_directory(home, parent), {"small": 4096, "large": 1 << 20}
+    with python(home, top) as writer, python(home, top, how) as reader:
+        for name, size in sizes.items():
+            ask(writer, f"(file := open('{name}', 'w+b')).truncate({size}), ({name} := mmap.mmap(file.fileno(), 0))")
+        ask(writer, "(file := open('held.so.db', 'w+b')).truncate(4096)")  # only named like a library
+        for number in range(1, 9):
+            ask(writer, f"small.write_byte({number}), large.write_byte({number})")
+            read = f"[open(name, 'rb').read({number})[-1] for name in {list(sizes)}]"
+            assert ask(reader, read) == str([number, number])
+        assert ask(reader, "os.pread(held := os.open('held.so.db', os.O_RDONLY), 1, 0)[0]") == "0"
+        ask(writer, "(later := mmap.mmap(file.fileno(), 0))")
+        for number in range(1, 9):
+            ask(writer, f"later.write_byte({number})")
+            assert ask(reader, f"os.pread(held, 1, {number - 1})[0]") == str(number)
+
+
+@pytest.mark.parametrize(("parent", "is_written"), [slow("/dev/shm", False), ("/tmp", True)], ids=["tmpfs", "written"])
+def test_a_read_returns_what_a_brief_mapping_has_stored(home: Node, parent: str, is_written: bool) -> None:
+    """No search finds such a mapping.  It reads the page first, so on tmpfs its store changes no time."""
+    top = new_directory(home, parent)
+    with python(home, top) as writer, python(home, top, "placed") as reader:
+        ask(writer, "(file := open('held', 'w+b')).truncate(4096)")
+        ask(reader, f"(held := os.open('held', {'os.O_RDWR' if is_written else 'os.O_RDONLY'}))")
+        for number in range(1, 5):
+            ask(reader, "os.pwrite(held, b'own', 8)" if is_written else "select.select([], [], [], 2)")  # for a search
+            ask(reader, "os.pread(held, 1, 0)")
+            ask(writer, "(brief := mmap.mmap(file.fileno(), 0)).write_byte(brief[0] + 1), brief.close()")
+            assert ask(reader, "os.pread(held, 1, 0)[0]") == str(number)

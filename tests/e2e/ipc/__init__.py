@@ -1,0 +1,1 @@
+"""Pipes, sockets, queues and other descriptors that processes share."""

@@ -1,0 +1,1 @@
+"""What a process keeps when it moves."""

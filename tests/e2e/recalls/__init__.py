@@ -1,0 +1,1 @@
+"""System calls that bring a process home."""

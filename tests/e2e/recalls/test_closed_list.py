@@ -1,0 +1,57 @@
+"""A call that the table of system calls does not allow away runs at home, and gives the result that it has there."""
+
+import re
+
+import pytest
+
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.recalls.test_recall import where, why_it_came
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+CALLS = {
+    "use Linux AIO": "checked(libc.syscall(206, 8, ctypes.byref(ctypes.c_long())))",
+    "use a memory protection key": "checked(libc.syscall(330, 0, 1))",
+    "use a kernel keyring": "checked(libc.syscall(250, 0, -4, 1))",
+    "use Landlock": "checked(libc.syscall(444, 0, 0, 1))",
+    "use an OFD lock": "checked(libc.fcntl(os.open('/tmp/recalled.py', 0), 37, bytes(32)))",
+    "call system call 999": "checked(libc.syscall(999))",
+    "call getpgid on a process outside its tree": "os.getpgid(1)",
+    "create a socket other than TCP, UDP or unix": "socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)",
+    "change its multicast groups": "socket.socket(2, 2).setsockopt(0, 35, bytes([239, 1, 2, 3, 127, 0, 0, 1]))",
+}
+
+
+@pytest.fixture
+def process(home):
+    started = start(home, PYTHON, "/tmp/recalled.py", user="om")
+    yield started
+    started.close()
+
+
+@pytest.mark.parametrize("action", CALLS)
+def test_the_call_runs_at_home(home, process, action):
+    expected = home.run([PYTHON, "/tmp/recalled.py"], user="om", data=f"{CALLS[action]}\n".encode()).stdout.split()[1]
+    migrate(home, process, 2)
+    assert ask(process, CALLS[action]) == expected
+    assert re.search(rf"because it was about to {re.escape(action)}( \(/\S+\))?\.", why_it_came(home, process))
+
+
+def test_queries_and_hints_cause_no_recall(home, process):
+    calls = (
+        "libc.syscall(451, fd, bytes(16), (ctypes.c_long * 5)(), 0)",  # cachestat
+        "libc.fcntl(fd, 1036, ctypes.byref(ctypes.c_long(2)))",  # F_SET_RW_HINT
+        "libc.prctl(66, 0, 0, 0, 0)",  # PR_GET_MDWE
+    )
+    ask(process, "(fd := os.open(f'/tmp/hinted-{os.getpid()}', os.O_CREAT | os.O_RDWR))")
+    expected = [ask(process, f"checked({call})") for call in calls]
+    migrate(home, process, 2)
+    assert [ask(process, f"checked({call})") for call in calls] == expected
+    assert where(home, process) == 2
+
+
+def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):
+    ask(process, "checked(libc.semctl(own := libc.semget(0, 1, 0o600), 0, 16, 1))")  # SETVAL: it is the last user
+    migrate(home, process, 2)
+    assert ask(process, "os.getpgid(os.getpid()) == os.getpgid(0), checked(libc.semctl(own, 0, 0))") == "(True, 0)"
+    assert ask(process, "failed_execs(100)") == "0"
+    assert where(home, process) == 2

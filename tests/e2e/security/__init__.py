@@ -1,0 +1,1 @@
+"""The rights, limits and accounts of jobs."""
