@@ -181,12 +181,17 @@ def test_the_trials_of_the_doctor_pass(strict: Machine) -> None:
 
 
 @on("newest")
-def test_the_newest_kernel_of_debian_is_home_and_host(pair: Pair) -> None:
+def test_the_newest_kernel_of_debian_is_a_host(pair: Pair) -> None:
     """Shows a changed default before users have it."""
     newest, oldest = pair
     print(release := newest.root("uname -r"))
     assert int(release.split(".")[0]) >= 7
-    for home, host in ((newest, oldest), (oldest, newest)):
-        protected_round_trip(home, host)
-        home.end_jobs()
+    protected_round_trip(oldest, newest)
+
+
+@on("newest")
+def test_the_newest_kernel_of_debian_is_a_home(pair):
+    newest, oldest = pair
+    protected_round_trip(newest, oldest)
+    newest.end_jobs()
     assert_trials_pass(newest)
