@@ -24,6 +24,8 @@ _IDLE_LOOKS = 4
 _FUSE_WAIT = re.compile(b"request_wait_answer|fuse_.*request")
 """The kernel function in which a thread waits for a FUSE server, or the caller into which it is inlined."""
 _PASSING_WAIT = re.compile(b"^0$|seccomp|" + _FUSE_WAIT.pattern)
+_IMPOSED_WAIT = re.compile(b"^0$|freezer|" + _FUSE_WAIT.pattern)
+"""The kernel shows 0 for a thread that is still on a run queue, which it can be for a while after it has blocked."""
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
 
 
@@ -84,7 +86,8 @@ def _has_busy_thread(pid: int) -> bool:
 
 
 def _is_busy(tid: int) -> bool:
-    """Whether the thread runs or waits for a file.  Such a wait ends by itself, however slow the file server is."""
+    """Whether the thread runs, or waits for a file, its tracer or a thaw.  No answer to its output ends those."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        return state_of(tid) in "RD" or bool(_FUSE_WAIT.search(read_proc(tid, "wchan")))
+        state = state_of(tid)
+        return state in "RDt" or (state == "S" and bool(_IMPOSED_WAIT.search(read_proc(tid, "wchan"))))
     return False

@@ -22,7 +22,7 @@ from tests.e2e.conftest import ask as ask_process
 from tests.support.capabilities import require
 from tests.support.clusters import ask
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
-from tests.support.fault_lab import PYTHON, FaultLab, Mover, held
+from tests.support.fault_lab import LEASE_S, PYTHON, FaultLab, Mover, held
 from tests.support.forked_data import own_mb
 from tests.support.recovery_lab import (
     FREQUENT,
@@ -110,6 +110,17 @@ def test_a_job_that_has_printed_keeps_its_point_while_it_waits_for_a_file(rare: 
         chain.goes_on()
         server = str(rare.file_server(rare.home_shim(chain.pid)))
         rare.home.run(["sh", "-c", 'kill -STOP "$0"; sleep 0.5; kill -CONT "$0"', server])
+        chain.goes_on()
+        assert outlook(rare.home, chain.pid)["why_lost"] == ""
+        chain.ends()
+
+
+def test_a_job_that_has_printed_keeps_its_point_while_its_lease_has_lapsed(rare: FaultLab) -> None:
+    with Chain(rare.home, "lapsed") as chain:
+        chain.move()
+        chain.goes_on()
+        shim = str(rare.home_shim(chain.pid))
+        rare.home.run(["sh", "-c", f'kill -STOP "$0"; sleep {LEASE_S + 0.5}; kill -CONT "$0"', shim])
         chain.goes_on()
         assert outlook(rare.home, chain.pid)["why_lost"] == ""
         chain.ends()
