@@ -172,7 +172,8 @@ class BalancerCore:
         queued = self.load() - self.departures.load() - max(1.0, self.settings.fast_cpus)
         if started > 0:
             return queued + started > 0.5
-        return queued > 0.5 and self.steadiness.lasted_s(now) < NEW_CROWD_S
+        crowded_s = max(self.steadiness.lasted_s(now), self.steadiness.above_s(self.settings.cpus, now))
+        return queued > 0.5 and crowded_s < NEW_CROWD_S
 
     def largest_share(self) -> float:
         """The largest part of this node's load that is worth moving as one subtree."""

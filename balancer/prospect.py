@@ -87,7 +87,7 @@ class Prospect:
         if ends_soon(process):
             return ENDS_SOON
         if self._is_loading():
-            return "it is still loading its libraries or its data"
+            return NotMoved.LOADING()
         least_s = min(self.cost_s, view.move_cost.mean_s) * view.own.speed
         if process.is_sure or process.cpu_s >= least_s:
             return ""

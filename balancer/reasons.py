@@ -57,6 +57,8 @@ class NotMoved(Catalog):
     TOO_SHORT = "it has run too briefly for a move to pay", MORE_WORK
     STARTING_WORKER = "it is a pool's worker that is still starting", PASSING
     IMPORTING = "it is still importing modules, which is slow on another node", PASSING
+    LOADING = "it is still loading its libraries or its data", PASSING
+    STARTING_STAGE = "it is a stage of a pipeline that is still starting", PASSING
     PLACED_INSTEAD = "it has used little CPU time, and such programs are started on other nodes instead", NOT_NEEDED
     NOT_SURVEYED = "the balancer has not examined it yet", PASSING
 

@@ -30,7 +30,7 @@ HEAVY_LOSS: Final = 0.15
 LARGEST_SHARE: Final = 0.7
 """To move more of a node's load to an equal node would only move the overload."""
 UNPROVEN_CPU_S: Final = 1.0
-"""Two busy stages that have used less may not have begun to pass their data."""
+"""Two stages that have used less may not have begun to pass their data."""
 _MANY_CHILDREN: Final = 3
 _STARTUP_LOSS_S: Final = 0.15  # less traffic may have been the reading of libraries
 
@@ -41,6 +41,10 @@ class OpenChannels(NamedTuple):
     reads: frozenset[int] = frozenset()
     writes: frozenset[int] = frozenset()
     memory: frozenset[str] = frozenset()
+
+    def feeds(self, other: OpenChannels) -> bool:
+        """Whether a channel leads from here to `other`, and not back as a jobserver's pipe does."""
+        return bool(self.writes & other.reads - self.reads - other.writes)
 
 
 class ActiveProcess(NamedTuple):
@@ -118,6 +122,15 @@ class Forest:
         """Whether the process is a stage of a pipeline that passes too much data to gain by running apart."""
         lost_s = io_loss_s(0, self.piped_bytes(pid, (pid,)), DEFAULT_LIMITS)
         return lost_s > _STARTUP_LOSS_S and 2 * lost_s > self._active[pid].cpu_s
+
+    def is_unproven_stage(self, pid: int) -> bool:
+        """Whether a pipe joins the process to a sibling, and both are too new to tell how much data they pass."""
+        own = self._active.get(pid)
+        if own is None or own.is_worker or own.cpu_s >= UNPROVEN_CPU_S:
+            return False
+        siblings = filter(None, map(self._active.get, self._children[self._parents[pid]]))
+        others = (one.channels for one in siblings if one.cpu_s < UNPROVEN_CPU_S)
+        return any(other.feeds(own.channels) or own.channels.feeds(other) for other in others)
 
     def _demand(self, pid: int) -> float:
         return self._active[pid].demand if pid in self._active else 0.0

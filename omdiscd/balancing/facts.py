@@ -17,7 +17,7 @@ from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from balancer.reasons import NotMoved
 from balancer.runs import TOO_SHORT, is_held_for_system_time
-from balancer.subtrees import MEMBERS_MAX, ActiveProcess, Forest, OpenChannels
+from balancer.subtrees import MEMBERS_MAX, UNPROVEN_CPU_S, ActiveProcess, Forest, OpenChannels
 from migrated.core.hints import Hints
 from migrated.core.refusals import listed
 from migrated.probe.status import ProcessVanished, layout_of, read_facts
@@ -248,8 +248,12 @@ class ProcessFactsOfHere:
         channels = self._channels.of([one for one in jobs if age_s(one, uptime) >= LINKED_AFTER_S], uptime, now)
         # A parent that only waits may have made the memory that its child uses.
         sharing = {everyone[pid].parent for pid, found in channels.items() if found.memory} & everyone.keys()
-        parents = [everyone[pid] for pid in sharing - channels.keys() - no_jobs]
-        channels |= self._channels.of(parents, uptime, now)
+        # The next stage of a new pipeline waits for its first data.
+        writers = (everyone[pid] for pid, found in channels.items() if found.writes)
+        starting = {(one.parent, one.group) for one in writers if one.cpu_s < UNPROVEN_CPU_S}
+        stages = {pid for pid, one in everyone.items() if (one.parent, one.group) in starting and one.demand < ACTIVE}
+        waiting = [everyone[pid] for pid in (sharing | stages) - channels.keys() - no_jobs]
+        channels |= self._channels.of(waiting, uptime, now)
         active = {
             one.pid: ActiveProcess(
                 max(1.0, one.demand) if one.pid in self._held else one.demand,
@@ -259,7 +263,7 @@ class ProcessFactsOfHere:
                 channels.get(one.pid, OpenChannels()),
                 one.pid in busy and busy[one.pid].recent_tasks is not None,
             )
-            for one in (*jobs, *parents)
+            for one in (*jobs, *waiting)
         }
         return Forest({pid: one.parent for pid, one in everyone.items()}, active)
 
@@ -275,6 +279,8 @@ class ProcessFactsOfHere:
         if is_own and len(entries) > 1 and any(map(self._channels.is_renewing_memory, entries)):
             rest = rest or NotMoved.NEW_SHARED_MEMORY()
         wait = rest or ("" if is_at_risk else self._too_early(*main, is_too_short, now))
+        if is_own and not (wait or is_at_risk) and self.forest.is_unproven_stage(entries[0].pid):
+            wait = NotMoved.STARTING_STAGE()
         vetoes: tuple[str, ...] = ()
         exempt = ""
         if not self.is_guest(entries[0].pid) and (is_at_risk or not wait):
@@ -393,18 +399,22 @@ class ProcessFactsOfHere:
             allowed=_allowed(rules, own_node, members),
             decay=_decay(rules),
             may_hold=guest is None,
-            yields=guest is None and self._serves_a_move(entry, uptime),
+            yields=guest is None and self._serves_a_move(entry, exempt, uptime),
             group=entry.group,
             uncounted_s=entry.uncounted_s,
             is_idle=not entry.busy and entry.pid not in self._held,
         )
 
-    def _serves_a_move(self, entry: Seen, uptime: float) -> bool:
-        """Whether the process is part of a move: one of ours, a tool a shim started, or a restored process whose lease
-        still counts.
+    def _serves_a_move(self, entry: Seen, exempt: str, uptime: float) -> bool:
+        """Whether the process is a helper, a tool that a helper has started, or a restored process whose lease still
+        counts.  A helper takes its name only after its imports.  At idle priority a tool can take any time.
         """
-        new = itertools.takewhile(lambda one: age_s(one, uptime) < ARRIVING_S, self._lineage(entry.pid))
-        return entry.command in OWN or any(self._sampler.command_of(one.parent) in OWN for one in new)
+        new = itertools.takewhile(
+            lambda one: age_s(one, uptime) < ARRIVING_S or (one.has_idle_priority and not one.uid),
+            self._lineage(entry.pid),
+        )
+        is_helper = entry.command in OWN or (exempt == PART_OF_OPENMOSIX and entry.parent == os.getpid())
+        return is_helper or any(self._sampler.command_of(one.parent) in OWN for one in new)
 
     def _rules(self, pid: int) -> ProcessRules | None:
         try:

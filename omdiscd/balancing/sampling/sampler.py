@@ -60,6 +60,7 @@ class Seen:
     """The processors that it has used or waited for in the last seconds."""
     inherited_bytes: int = 0
     """An estimate of the part of `rss_bytes` that it has shared with its parent since its fork."""
+    has_idle_priority: bool = False
 
     @property
     def key(self) -> tuple[int, int, str]:
@@ -173,6 +174,7 @@ class Sampler:
             system_s=system_s,
             demand=demand,
             inherited_bytes=min(parent.rss_bytes, untouched_bytes) if parent is not None else 0,
+            has_idle_priority=int(fields[38]) == os.SCHED_IDLE,
         )
 
 

@@ -66,6 +66,16 @@ def test_stages_are_judged_apart_if_their_pipeline_cannot_leave_or_is_the_whole_
     assert (forest.piped_bytes(3, [3]), forest.piped_bytes(3, [2, 3, 4]), forest.is_streaming(3)) == (200e6, 0, True)
 
 
+@pytest.mark.parametrize(
+    ("writer", "reader", "cpu_s", "expected"),
+    [(("", "a"), "a", 0.2, True), (("", "a"), "a", 1.0, False), (("", "a"), "b", 0.2, False), ("aa", "aa", 0.2, False)],
+    ids=["new", "proven", "other pipe", "jobserver"],
+)
+def test_a_new_stage_is_known_while_the_next_waits_for_its_first_data(writer, reader, cpu_s, expected) -> None:
+    active = {3: stage(*writer)._replace(cpu_s=cpu_s), 4: stage(*reader)._replace(demand=0.0, cpu_s=0.05)}
+    assert [Forest(SIBLINGS, active).is_unproven_stage(pid) for pid in (2, 3, 4)] == [False, expected, expected]
+
+
 def pipelines(roots: list[int], now: float, home: int = 1) -> tuple[ProcessSample, ...]:
     """For each root, a shell with two stages that pass 1 GB for each second of CPU time."""
     cpu_s, found = now / (2 * len(roots)), []

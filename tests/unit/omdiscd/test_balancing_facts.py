@@ -214,6 +214,18 @@ def test_a_copy_is_no_load_before_it_is_a_guest(bench: SimpleNamespace, monkeypa
     assert [sample.yields for sample in bench.facts.sample(1.0, 1, ())] == [False, False]
 
 
+@pytest.mark.parametrize("has_idle_priority", [False, True])
+def test_an_old_tool_of_a_helper_is_no_load_at_idle_priority(bench, has_idle_priority):
+    bench.sweep[:] = [dataclasses.replace(JOB, parent=7, uid=0, has_idle_priority=has_idle_priority)]
+    assert bench.facts.sample(0.0, 1, ())[0].yields == has_idle_priority
+
+
+def test_a_helper_is_no_load_before_it_has_its_name(bench, monkeypatch):
+    monkeypatch.setattr(facts_module, "program_names", lambda pid, command: {"omdiscd.services.digests_ahead"})
+    bench.sweep[:] = [dataclasses.replace(JOB, parent=os.getpid())]
+    assert bench.facts.sample(0.0, 1, ())[0].yields
+
+
 def test_a_guest_has_its_home_and_no_local_rules(bench: SimpleNamespace) -> None:
     guest = GuestHere(pid=50, home=3, home_pid=9, uid=1000)
     bench.migration.guest_list = [guest]
@@ -302,6 +314,21 @@ def test_a_subtree_stays_while_it_maps_new_shared_files(bench):
         with mmap.mmap(file.fileno(), 4096):
             codes = [[why.code for why in bench.facts.sample(now, 1, ())[0].vetoes] for now in (0.0, 2.0, 5.0)]
     assert codes == [["new-shared-memory"], ["new-shared-memory"], []]
+
+
+@pytest.mark.parametrize(("cpu_s", "codes"), [(0.3, ["starting-stage"]), (1.5, [])])
+def test_a_new_stage_stays_although_its_reader_is_idle(bench, cpu_s, codes):
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer,
+        subprocess.Popen(["cat"], stdin=writer.stdout) as reader,
+        writer.stdin,
+    ):
+        bench.sweep[:] = [
+            dataclasses.replace(CHILD, pid=writer.pid, cpu_s=cpu_s),
+            dataclasses.replace(IDLE_CHILD, pid=reader.pid),
+        ]
+        (sample,) = bench.facts.sample(0.0, 1, (2, 3))
+    assert [why.code for why in sample.vetoes] == codes
 
 
 def test_the_channels_of_a_process_are_found() -> None:
