@@ -17,6 +17,7 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.droppable import adapt_droppable
 from migrated.images.pagemap import remove_pages
+from migrated.images.rseq import has_oversized_rseq
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
 from migrated.images.vector_registers import has_data_beyond
 from migrated.jail.jail import Jail
@@ -76,6 +77,8 @@ class CriuBodyMaker(BodyMaker):
         adapt_droppable(str(self._images))
         if has_data_beyond(self._images, this_processor()):
             raise Stays(Why.REGISTERS_IN_USE(node=self._guest.spec.node))
+        if has_oversized_rseq(self._images):
+            raise Stays(Why.LARGE_RSEQ(node=self._guest.spec.node))
         arrival.images_dir = str(self._images)
         arrival.is_confined = (self._images / GUESTS_FILTERS).exists()
 

@@ -41,6 +41,7 @@ SO_PASSRIGHTS: Final = 83
 
 _FAN_CLOEXEC, _FAN_CLASS_CONTENT, _FAN_MARK_REMOVE, _FAN_OPEN_PERM = 0x1, 0x4, 0x2, 0x10000
 _RESTORE_IDS_GET: Final = 2
+_AT_RSEQ_FEATURE_SIZE: Final = 27
 _SYS_USERFAULTFD: Final = 323
 _PAGE_IS_SOFT_DIRTY: Final = 1 << 55
 _BUILD_OPTIONS: Final = {
@@ -58,6 +59,11 @@ _DEVICES: Final = {"fuse": "fuse", "net/tun": "tun"}
 class Feature(enum.Enum):
     """Features that are optional, or newer than OLDEST_KERNEL.  The value names the file that switches one off."""
 
+    EXTENSIBLE_RSEQ = "extensible-rseq"
+    """6.3: the area for restartable sequences may have more than 32 bytes.
+
+    Without it, a guest with a larger area is refused.  glibc 2.41 registers such an area on Linux 7.3.
+    """
     EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
     """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore.
 
@@ -248,6 +254,7 @@ def _socket_passrights() -> bool:
 
 
 _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
+    Feature.EXTENSIBLE_RSEQ: lambda: bool(libc.getauxval(_AT_RSEQ_FEATURE_SIZE)),
     Feature.EVENTFD_SEMAPHORE_INFO: _eventfd_semaphore_info,
     Feature.DROPPABLE_MAPPINGS: _droppable_mappings,
     Feature.PAGEMAP_SCAN: _pagemap_scan,

@@ -30,6 +30,7 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "fanotify_init": (c_int, [c_uint, c_uint]),
     "fanotify_mark": (c_int, [c_int, c_uint, c_uint64, c_int, c_char_p]),
     "fstatfs": (c_int, [c_int, c_void_p]),
+    "getauxval": (c_ulong, [c_ulong]),
     "getdents64": (c_ssize_t, [c_int, c_void_p, c_size_t]),
     "getxattr": (c_int, [c_char_p, c_char_p, c_void_p, c_size_t]),
     "inotify_add_watch": (c_int, [c_int, c_char_p, c_uint]),

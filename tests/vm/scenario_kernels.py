@@ -128,17 +128,17 @@ def strict(pair: Pair) -> Machine:
     return one
 
 
-def start_protected(home: Machine, mib: int) -> Job:
+def start_protected(home: Machine, mib: int, variables: str = "") -> Job:
     """Its input comes from a process outside its tree."""
     feed = "exec < <(while echo; do sleep 5; done 2>/dev/null &); wait $!"
-    job = home.start(f"bash -c '{feed}; exec python3 /mnt/tests/e2e/programs/protected_pages.py {mib}'")
+    job = home.start(f"bash -c '{feed}; exec env {variables} python3 /mnt/tests/e2e/programs/protected_pages.py {mib}'")
     job.wait_for_line("intact")
     return job
 
 
-def protected_round_trip(home: Machine, host: Machine) -> None:
+def protected_round_trip(home: Machine, host: Machine, variables: str = "") -> None:
     since = home.root("date +@%s")
-    job = start_protected(home, 40)
+    job = start_protected(home, 40, variables)
     for destination in (host.number, "home"):
         assert "pre-copy: " in job.migrate(destination)
         job.goes_on()
@@ -192,6 +192,15 @@ def test_the_newest_kernel_of_debian_is_a_host(pair: Pair) -> None:
 @on("newest")
 def test_the_newest_kernel_of_debian_is_a_home(pair):
     newest, oldest = pair
-    protected_round_trip(newest, oldest)
-    newest.end_jobs()
-    assert_trials_pass(newest)
+    job, advice = start_protected(newest, 0), "GLIBC_TUNABLES=glibc.pthread.rseq=0"
+    assert advice in job.try_to_migrate(oldest.number).output
+    job.goes_on()
+    protected_round_trip(newest, oldest, advice)
+
+
+@on("newest")
+def test_the_doctor_on_the_newest_kernel_names_what_the_oldest_lacks(pair):
+    newest, _ = pair
+    report = newest.run("mosctl doctor", user=newest.owner, timeout=3 * PATIENCE_S).output
+    assert {"checkpoint", "placement"} <= set(re.findall(r"^  ok +(\S+)", report, re.MULTILINE)), report
+    assert "(rseq)" in report

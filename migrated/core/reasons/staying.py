@@ -64,6 +64,10 @@ class Why(Catalog):
         "it has data in registers that the processor of node {node} lacks",
         "Start it with mosrun --portable, and switch AVX-512 off in any other library that it uses.",
     )
+    LARGE_RSEQ = (
+        "its C library uses a form of restartable sequences (rseq) that the kernel of node {node} lacks",
+        "Boot Linux 6.3 or later on that node, or start the job with GLIBC_TUNABLES=glibc.pthread.rseq=0.",
+    )
     UNKNOWN_LOADER = "its dynamic loader cannot be adapted to a processor with other registers", _START_THERE
     MPI_RANK = (
         "it is an MPI rank, which can move by itself if the job is started with mosrun --mpi",

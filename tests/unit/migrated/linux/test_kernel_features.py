@@ -79,6 +79,7 @@ def test_only_the_strictest_yama_scope_is_a_problem(machine: Path) -> None:
 @pytest.mark.parametrize(
     ("feature", "since"),
     [
+        (Feature.EXTENSIBLE_RSEQ, (6, 3)),
         (Feature.EVENTFD_SEMAPHORE_INFO, (6, 5)),
         (Feature.PAGEMAP_SCAN, (6, 7)),
         (Feature.DROPPABLE_MAPPINGS, (6, 11)),
