@@ -159,9 +159,9 @@ class GuestRecalls:
                 with contextlib.suppress(ProcessGone):
                     self._post(msgspec.structs.replace(recall_request(body, Cause.ORPHANS), tid=0))
 
-    def enter_mount(self, tid: int, end: Callable[[int], None], path: str, cause: Cause) -> None:
-        """Hold a thread that enters a RecallMount at `path`."""
-        action = f"use {path}" if cause is Cause.SYSTEM_CALL else ""
+    def enter_mount(self, tid: int, end: Callable[[int], None], path: str, cause: Cause, action: str = "") -> None:
+        """Hold a thread that enters a RecallMount at `path`, or waits in MFS for this `action`."""
+        action = action or (f"use {path}" if cause is Cause.SYSTEM_CALL else "")
         try:
             status = read_status(tid) if self._listener >= 0 and tid > 0 else None
             is_guest = status is not None and int(status["Tgid"]) in self._tree_pids()

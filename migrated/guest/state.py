@@ -135,7 +135,7 @@ class GuestState:
                 for tid in read_threads(pid):
                     with contextlib.suppress(ProcessGone):
                         if int(read_status(tid)["NSpid"].split()[namespace]) == request.thread:
-                            self.recalls.enter_mount(tid, request.end, request.what, Cause.SYSTEM_CALL)
+                            self.recalls.enter_mount(tid, request.end, "", Cause.SYSTEM_CALL, request.action)
                             return True
         return False
 

@@ -163,7 +163,7 @@ class CompilerMode(ProxyMode):
             return False
         error = -REPLY_HEADER.unpack(message).error
         if error == NEEDS_HOME and asking.opcode != Opcode.LOOKUP:
-            self._held.hold(unique, asking.thread)
+            self._held.hold(unique, asking.thread, b"use a FIFO, or a program on a noexec mount")
             return True
         is_queued = self._dropper.is_busy
         if not error:

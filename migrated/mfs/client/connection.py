@@ -29,9 +29,9 @@ from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
-from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_STAND_INS, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_structs import HEADER, WRITE_IN, WRITE_OUT
+from migrated.mfs.protocol.fuse_constants import FMODE_EXEC, UNANSWERED, Notify, Opcode
+from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
+from migrated.mfs.protocol.fuse_structs import HEADER, OPEN_IN, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAKES_OR_REMOVES_NAMES,
@@ -44,6 +44,7 @@ from migrated.mfs.protocol.fuse_wire import (
 )
 from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
+from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.second_mounts import STAND_IN
@@ -95,7 +96,7 @@ class ProxyConnection:
     home because root sees more names than others. `copies` enables reading equal files from the host's disk.
     `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
     `roots` marks the changes that the root of a job asks for.
-    `held` takes the requests for stand-ins (see second_mounts).
+    `held` takes the requests for stand-ins and 32-bit programs (see second_mounts and programs_32_bit).
     `dropper` drops pages instead of `slowly`, so that the reply which makes a lock file can wait for that alone.
     """
 
@@ -128,6 +129,8 @@ class ProxyConnection:
         self._in_end = 0
         self._pending: dict[int, int] = {}
         """The opcodes of the requests that home has yet to answer."""
+        self._executing: dict[int, int] = {}
+        """The calling thread of each of those that opens a program."""
         self._send_wants_read = self._recv_wants_write = self._dropping_pages = False
         self._received_at = 0.0
         self._xattrs = XattrCache()
@@ -219,7 +222,8 @@ class ProxyConnection:
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
             modes = sum(one.extensions for one in self._modes.values())
-            others = (0 if self._copies is None else HAS_COPIES) | (0 if self._held is None else HOLDS_STAND_INS)
+            others = 0 if self._copies is None else HAS_COPIES
+            others |= 0 if self._held is None else HOLDS_STAND_INS | HOLDS_PROGRAMS
             offer_extensions(request[HEADER_BYTES:], modes | others)
         elif opcode == Opcode.OPEN and mode.has_unused():
             # How home opens a file depends on its other handles, so the releases go first.
@@ -255,13 +259,15 @@ class ProxyConnection:
     def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview) -> None:
         """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
         (thread,) = _CALLER.unpack_from(request)
+        if opcode == Opcode.OPEN and OPEN_IN.unpack(request, HEADER_BYTES).flags & FMODE_EXEC:
+            self._executing[unique] = thread
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
             self._roots.mark(request, thread, _CALLER.unpack_from(request)[0] if self._mode.numbers_jobs else 0)
 
     def _hold(self, held: HeldRequests, unique: int, thread: int) -> None:
         if thread:
-            held.hold(unique, thread, is_second_mount=True)
+            held.hold(unique, thread, b"use a second mount of a directory or file that is in use on its host")
         else:  # it is outside the jail, and may be the shim's loop itself
             self._write(error_reply(unique, errno.EREMOTE))
 
@@ -449,10 +455,12 @@ class ProxyConnection:
             self.refused += 1
             return
         self.replies += 1
-        opcode = self._pending.pop(unique)
+        opcode, thread = self._pending.pop(unique), self._executing.pop(unique, 0)
         if self._mode.takes_reply(unique, message, self._received_at):
             return
-        if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
+        if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:
+            self._held.hold(unique, thread, b"start the 32-bit program " + message[REPLY_HEADER_BYTES:])
+        elif self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
             self._dropping_pages = False
             self._write_blocking(message)
         elif opcode in MAKES_OR_REMOVES_NAMES and self._dropper is not None and self._dropper.is_busy:

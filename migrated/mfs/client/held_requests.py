@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, error_reply
 
-_HELD: Final = struct.Struct("=QI?")
+_HELD: Final = struct.Struct("=QI")
+_ACTION_BYTES: Final = 256
 
 
 class HeldRequest(NamedTuple):
@@ -21,14 +22,8 @@ class HeldRequest(NamedTuple):
 
     thread: int
     end: Callable[[int], None]
-    is_second_mount: bool
-
-    @property
-    def what(self) -> str:
-        """What the caller was about to use."""
-        if self.is_second_mount:
-            return "a second mount of a directory or file that is in use on its host"
-        return "a FIFO, or a program on a noexec mount"
+    action: str
+    """What the caller was about to do."""
 
 
 class HeldRequests:
@@ -37,10 +32,10 @@ class HeldRequests:
     def __init__(self) -> None:
         self.shims_end, self.proxys_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
 
-    def hold(self, unique: int, thread: int, *, is_second_mount: bool = False) -> None:
+    def hold(self, unique: int, thread: int, action: bytes) -> None:
         """In the proxy: leave the reply to the shim.  `thread` is the caller's ID in the jail."""
         with contextlib.suppress(ConnectionError):  # the shim has ended, and so will the proxy
-            self.proxys_end.send(_HELD.pack(unique, thread, is_second_mount))
+            self.proxys_end.send(_HELD.pack(unique, thread) + action[:_ACTION_BYTES])
 
     def pass_reply(self, fuse_fd: int) -> bool:
         """In the proxy, when its end is readable: give the kernel the shim's reply.  False if the shim has ended."""
@@ -55,9 +50,9 @@ class HeldRequests:
     def take(self) -> Iterator[HeldRequest]:
         """In the shim: the newly held requests."""
         with contextlib.suppress(BlockingIOError):
-            while packet := self.shims_end.recv(_HELD.size, socket.MSG_DONTWAIT):
-                unique, thread, is_second_mount = _HELD.unpack(packet)
-                yield HeldRequest(thread, partial(self._fail, unique), is_second_mount)
+            while packet := self.shims_end.recv(_HELD.size + _ACTION_BYTES, socket.MSG_DONTWAIT):
+                unique, thread = _HELD.unpack_from(packet)
+                yield HeldRequest(thread, partial(self._fail, unique), packet[_HELD.size :].decode(errors="replace"))
 
     def _fail(self, unique: int, error: int) -> None:
         self.shims_end.send(error_reply(unique, error or errno.EREMOTE))  # the call cannot succeed on the host

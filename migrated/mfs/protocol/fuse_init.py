@@ -15,7 +15,7 @@ _TAGS_AT: Final = 63
 """The last of the request's reserved bytes.  A proxy sets it if its guest shim understands the tags of core/devices."""
 _EXTENSIONS_AT: Final = 62
 """The reserved byte before it, in which a proxy sets these bits."""
-KNOWS_STANDING, HAS_COPIES, REPORTS_OPENS, KNOWS_NO_OPENS, HOLDS_STAND_INS = 1, 2, 4, 8, 16
+KNOWS_STANDING, HAS_COPIES, REPORTS_OPENS, KNOWS_NO_OPENS, HOLDS_STAND_INS, HOLDS_PROGRAMS = 1, 2, 4, 8, 16, 32
 
 
 class InitIn(NamedTuple):

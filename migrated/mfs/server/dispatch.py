@@ -17,6 +17,7 @@ from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
+    HOLDS_PROGRAMS,
     HOLDS_STAND_INS,
     KNOWS_NO_OPENS,
     KNOWS_STANDING,
@@ -51,6 +52,7 @@ from migrated.mfs.protocol.fuse_wire import (
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
 from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.open_leases import is_open_report
+from migrated.mfs.protocol.programs_32_bit import Program32Bit
 from migrated.mfs.protocol.root_mark import is_roots
 from migrated.mfs.protocol.write_behind import LATE_WRITES, done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
@@ -318,7 +320,7 @@ class ServedConnection:
         except AnsweredLater:
             return True
         except OSError as error:
-            self._fail(header, error.errno or errno.EIO)
+            self._fail(header, error.errno or errno.EIO, error.path if isinstance(error, Program32Bit) else b"")
             return False
         except (ValueError, OverflowError):
             self.refused += 1
@@ -338,9 +340,11 @@ class ServedConnection:
             self._earlier += bytes(self._view[: self._used]) + invalidations
             self._used = 0
 
-    def _fail(self, header: Header, error: int) -> None:
+    def _fail(self, header: Header, error: int, detail: bytes = b"") -> None:
         if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:
-            self._reply(header, 0, -error)
+            start = self._used + REPLY_HEADER_BYTES
+            self._view[start : start + len(detail)] = detail
+            self._reply(header, len(detail), -error)
 
     def _reply(self, header: Header, size: int, error: int) -> None:
         length = REPLY_HEADER_BYTES + size
@@ -354,6 +358,7 @@ class ServedConnection:
             flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
         offer = parse_init(body)
         self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
+        self.session.recalls_for_32_bit = bool(offered_extensions(body) & HOLDS_PROGRAMS)
         self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if self.session.watch is not None:  # that message has no bit of its own, and is older than this one
             self.session.watch.knows_stale_pages = bool(offered_extensions(body) & HOLDS_STAND_INS)

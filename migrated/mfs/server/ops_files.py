@@ -47,6 +47,7 @@ from migrated.mfs.protocol.fuse_structs import (
 )
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, pack_entry, store_pages
 from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.programs_32_bit import Program32Bit, is_32_bit_program
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.refresh import note_write
@@ -90,7 +91,19 @@ def _add_file(session: ServerSession, fd: int, node: Inode) -> tuple[int, Served
     return handle, file
 
 
+def _check_program(fd: int) -> None:
+    """Close `fd` and raise OSError, unless a host may execute its file."""
+    try:
+        if is_32_bit_program(fd, os.fstat(fd)):
+            raise Program32Bit(os.readlink(b"%d" % fd))
+    except OSError:
+        os.close(fd)
+        raise
+
+
 def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
+    if flags & FMODE_EXEC and session.recalls_for_32_bit:
+        _check_program(fd)
     handle, file = _add_file(session, fd, node)
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common

@@ -63,6 +63,7 @@ STATES = {
     "closed_directory": ["placed"],
     "deleted_in_vfork": [],
     "execute_only": [],
+    "beside_32_bit": ["moved", "placed"],
     "subreaper": [],
     "moved_vdso": [],
     "unmapped_vdso": [],
@@ -162,6 +163,8 @@ print("closed", "away" if "Seccomp:\\t2" in open("/proc/self/status").read() els
 def obstacles(lab: Cluster) -> None:
     stay(lab.nodes[1])  # a crowded home would learn the program, and place the runs that are to start at home
     shutil.copytree(PROGRAMS / "obstacles", lab.nodes[1].path_of("/tmp/obstacles"), dirs_exist_ok=True)
+    maker = [PYTHON, "-c", (PROGRAMS / "recalled.py").read_text()]
+    lab.nodes[1].run(maker, data=b"write_32_bit('/tmp/program-32')\n")
 
 
 @pytest.fixture(scope="module", autouse=True)

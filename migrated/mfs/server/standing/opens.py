@@ -12,6 +12,7 @@ from typing import Final
 from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable, is_likely_locked
+from migrated.mfs.protocol.programs_32_bit import is_32_bit_program
 from migrated.mfs.server.standing.leases import StandingLeases
 
 MAX_OPEN_FILES: Final = 2048
@@ -34,7 +35,7 @@ class StandingOpens:
         """Whether the file, just opened as `fd`, gets an open lease.
 
         One on a network file system does not: an open checks it for changes, and an open file cannot be deleted there.
-        Nor does a program on a noexec mount, since only the server can refuse to execute it.
+        Nor does a program that is 32-bit or on a noexec mount, since only the server can refuse to execute it.
         """
         return (
             self.may_lease
@@ -43,5 +44,6 @@ class StandingOpens:
             and open_files < MAX_OPEN_FILES
             and file_system_of(fd).is_watched
             and not (status.st_mode & 0o111 and os.fstatvfs(fd).f_flag & os.ST_NOEXEC)
+            and not is_32_bit_program(fd, status)
             and self._leases.record_open(node, status)
         )

@@ -64,6 +64,20 @@ def execute_only() -> None:
     need_home()
 
 
+def beside_32_bit() -> None:
+    """The child runs the program by way of a script, after a read that may have left an open lease."""
+    without_local_guest()
+    os.chdir(tempfile.mkdtemp())
+    shutil.copy("/tmp/program-32", "copy")
+    with open("script", "w") as script:
+        print("#!/tmp/program-32", file=script)
+    os.chmod("script", 0o755)
+    with subprocess.Popen("./script", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        say(child.stdout.readline())
+        need_home()
+    say(child.returncode)
+
+
 def barred_from_the_start() -> None:
     """The deputy is still in that directory, and forks the children's deputies there."""
     without_local_guest()
