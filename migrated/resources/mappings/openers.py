@@ -17,7 +17,8 @@ from migrated.probe.status import foreign_tracer, read_syscall
 _FLAGS_AT: Final = {2: 1, 257: 2, 304: 2}
 """open, openat, open_by_handle_at -> the argument that has the flags."""
 _EXECS: Final = (59, 322)
-_TRIES, _PAUSE_S = 200, 0.0005
+_ASLEEP_WITHIN_S, _PAUSE_S = 1.0, 0.0005
+"""The event can preempt the opener, which may then wait for several periods of a CPU quota."""
 
 
 class WaitingOpener(NamedTuple):
@@ -47,8 +48,9 @@ def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
 
 def opens_for_reading(tid: int) -> bool:
     """Whether the waiting thread certainly opens its file read-only.  Blocks until it has fallen asleep."""
+    deadline = time.monotonic() + _ASLEEP_WITHIN_S
     with contextlib.suppress(OSError):
-        for _ in range(_TRIES):
+        while time.monotonic() < deadline:
             if not (call := read_syscall(tid)).is_running:
                 if (at := _FLAGS_AT.get(call.number)) is None:
                     return call.number in _EXECS
