@@ -20,6 +20,7 @@ from migrated.core.devices import mount_point
 from migrated.linux import kernel_features
 from migrated.linux.disks.file_systems import ROOM_BYTES, FileSystem, file_system_named, room_bytes
 from migrated.linux.kernel_features import Feature
+from migrated.linux.switch_events import switch_event
 from migrated.patcher.library import library_name, merged_glibc
 from migrated.probe.maps import read_layout
 from migrated.probe.mounts import kinds_of_mounts
@@ -140,6 +141,15 @@ def _may_merge_pages(paths: Paths) -> bool:
         return False
 
 
+def idle_polling() -> list[str]:
+    """Why the shims of an idle job must keep polling; empty if they need not."""
+    try:
+        with switch_event(os.getpid()):
+            return []
+    except OSError as error:
+        return [f"a sleeping job away costs more CPU time ({error.strerror})"]
+
+
 def _features(paths: Paths) -> list[Finding]:
     if os.geteuid():
         return [Finding("features", "skipped", "only root can probe the kernel's optional features")]
@@ -150,6 +160,7 @@ def _features(paths: Paths) -> list[Finding]:
             "home; boot one built with CONFIG_FANOTIFY_ACCESS_PERMISSIONS"
         )
     fallbacks = [follows for feature, follows in _FALLBACKS.items() if not kernel_features.has(feature)]
+    fallbacks += idle_polling()
     if not kernel_features.is_merging_pages():
         fallbacks.append(_NO_MERGING.format("KSM"))
     elif not _may_merge_pages(paths):

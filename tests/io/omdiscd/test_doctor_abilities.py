@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
-from omdiscd.doctor.abilities import home_folders, notifications, time_outs
+from omdiscd.doctor.abilities import home_folders, idle_polling, notifications, time_outs
 from omdiscd.doctor.finding import Finding
 from tests.support.mfs_lab import in_child
 
@@ -70,3 +70,8 @@ def test_a_slow_node_is_told_its_scale(speed: int, scale: int, advised: int) -> 
     (found,) = time_outs(speed, scale)
     assert found.state == ("skipped" if advised else "ok")
     assert f"[timeouts] scale = {advised or scale} " in found.text
+
+
+def test_a_machine_without_perf_events_is_told_what_follows(monkeypatch):
+    monkeypatch.setattr("migrated.linux.switch_events._SYS_PERF_EVENT_OPEN", -1)
+    assert idle_polling() == ["a sleeping job away costs more CPU time (perf_event_open: Function not implemented)"]
