@@ -159,6 +159,7 @@ class Daemon:
         administration.service.use_load(balancing)
         directory.why_jobs_stay = balancing.why_jobs_stay
         administration.service.nodes.hear_from(balancing.heard)
+        administration.service.nodes.processors = lambda: balancing.core.settings.cpus
         moves = MoveLog(self.node, lambda node: heard.moves if (heard := balancing.heard(node)) else None)
         migration.on_moved(moves.note)
         migration.on_moved(administration.service.processes.has_moved)

@@ -108,6 +108,8 @@ class NodeQueries:
         self._heard: Callable[[int], HeardFacts | None] = lambda _node: None
         self._changed_at: dict[int, float] = {}
         self.lending: LendingState | None = None
+        self.processors: Callable[[], float] = cpu_count
+        """The daemon replaces this by the balancer's figure, which follows a CPU quota."""
 
     def use_load(self, load: LoadSource) -> None:
         """Replace the source of this node's load."""
@@ -125,7 +127,7 @@ class NodeQueries:
         return NodeFacts(
             load=self._load.local,
             speed=shown_speed(settings, self.measured_speed),
-            cpus=cpu_count(),
+            cpus=max(1, round(self.processors())),
             util=self._load.utilizability,
             mem=mem,
             rmem=rmem,

@@ -64,5 +64,8 @@ def test_commands_print_what_the_tutorial_shows(lab, type_in):
                 invitation = found[0]
                 output = output.replace(invitation, INVITATION.search(DOCUMENT.read_text())[0])
             typed.check(output)
+            if typed.command.startswith("mostime"):
+                assert re.search(r"runs, [1-9]\d* away", output), output
+                assert lab.nodes[1].run(["mosctl", "nproc"], user=ORDINARY_USER).stdout == "4\n"
             if typed.command.startswith(("mosctl join", "ip link set eth1 up")):
                 wait_for_map(lab)
