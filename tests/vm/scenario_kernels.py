@@ -21,6 +21,8 @@ from tests.vm.waiting import PATIENCE_S
 
 BUILT = "build/conformance-bookworm"
 PYTHON = "/usr/lib/openmosix/venv/bin/python"
+ON_NODE = "import runpy, sys; sys.path.append('.'); runpy.run_module('tests.conformance.on_node', {}, '__main__', True)"
+"""The package's Python does not look for modules in the working directory."""
 IN_PLACE = Verdict("pass", behind=False)
 # POSIX timers, eventfd semaphores, FUSE_EXPIRE_ONLY, MAP_DROPPABLE, and the vdso.
 FALLBACKS = [
@@ -57,7 +59,7 @@ def run(home: Machine, parties: Sequence[Sequence[str]], *moves: int | str) -> d
         fi
         """
     )
-    command = shlex.join([PYTHON, "-m", "tests.conformance.on_node", msgspec.json.encode(order).decode()])
+    command = shlex.join([PYTHON, "-c", ON_NODE, msgspec.json.encode(order).decode()])
     output = home.user(f"cd {HOME_DIRECTORY}; {command} 2>&1", timeout=20 * PATIENCE_S)
     return msgspec.json.decode(output.splitlines()[-1], type=dict[str, Verdict])
 
