@@ -13,6 +13,7 @@ import socket
 
 from migrated.core.lease import GuestLease, renew_after_s
 from migrated.core.reasons.staying import Why
+from migrated.core.refusals import listed
 from migrated.guest.body import BodyMaker, begin_body, complete_body
 from migrated.guest.commit import start_body, wait_for_commit
 from migrated.guest.connections import until_given_up
@@ -80,6 +81,8 @@ class GuestShim:
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             cause = Stays(Why.TWO_MOUNTS()) if self._needs_second_mount else error
             why = f"Node {spec.node} could not restore process {spec.pid}: {str(cause) or TOO_SLOW}"
+            if isinstance(cause, Stays) and (advice := listed(cause.causes).advice):
+                why = f"{why}. It keeps running where it is. {advice}"
             await link.send(Failed.by(cause, why))
             await until_hung_up(link, _CLOSE_TIMEOUT_S)
             return None

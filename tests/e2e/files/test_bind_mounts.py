@@ -50,5 +50,6 @@ def test_a_job_that_has_both_mounts_open_stays(home: Node, top: str) -> None:
         refused = home.run(["migrate", str(job.pid), "2"], check=False)
         assert refused.returncode
         assert "one directory or file through two mounts" in refused.stderr
+        assert "It keeps running where it is. " in refused.stderr
         ask(job, "os.close(other)")
         migrate(home, job, 2)
