@@ -41,10 +41,11 @@ class OpenChannels(NamedTuple):
     reads: frozenset[int] = frozenset()
     writes: frozenset[int] = frozenset()
     memory: frozenset[str] = frozenset()
+    standard_input: int = 0
 
     def feeds(self, other: OpenChannels) -> bool:
-        """Whether a channel leads from here to `other`, and not back as a jobserver's pipe does."""
-        return bool(self.writes & other.reads - self.reads - other.writes)
+        """Whether `other` is the next stage.  A forked worker inherits its siblings' pipes, but not as its input."""
+        return other.standard_input in self.writes - self.reads
 
 
 class ActiveProcess(NamedTuple):

@@ -70,12 +70,14 @@ def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
         shared = _SHARED_WRITABLE.findall(read_proc(pid, "maps").decode("latin-1"))
     except OSError:  # it has ended
         return OpenChannels()
-    reads, writes = set[int](), set[int]()
+    reads, writes, standard_input = set[int](), set[int](), 0
     for path in (f"/proc/{pid}/fd/{number}" for number in numbers):
         with contextlib.suppress(OSError):  # it was closed meanwhile
             if (found := _CHANNEL.fullmatch(os.readlink(path))) is None:
                 continue
             inode = int(found[2])
+            if path.endswith("/0"):
+                standard_input = inode
             if found[1] == "pipe":  # the mode of the link is that of the descriptor
                 (writes if os.lstat(path).st_mode & stat.S_IWUSR else reads).add(inode)
             elif peer := peers().get(inode):
@@ -84,7 +86,7 @@ def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
     memory = frozenset(
         file + _SEGMENTS * name.startswith(_SEGMENTS) for file, name in shared if SEMAPHORE_PREFIX not in name
     )
-    return OpenChannels(frozenset(reads), frozenset(writes), memory)
+    return OpenChannels(frozenset(reads), frozenset(writes), memory, standard_input)
 
 
 def _socket_peers() -> dict[int, int]:

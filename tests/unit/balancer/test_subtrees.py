@@ -67,12 +67,13 @@ def test_stages_are_judged_apart_if_their_pipeline_cannot_leave_or_is_the_whole_
 
 
 @pytest.mark.parametrize(
-    ("writer", "reader", "cpu_s", "expected"),
-    [(("", "a"), "a", 0.2, True), (("", "a"), "a", 1.0, False), (("", "a"), "b", 0.2, False), ("aa", "aa", 0.2, False)],
-    ids=["new", "proven", "other pipe", "jobserver"],
+    ("standard_input", "cpu_s", "expected"),
+    [("a", 0.2, True), ("a", 1.0, False), ("b", 0.2, False)],
+    ids=["new", "proven", "only inherited"],
 )
-def test_a_new_stage_is_known_while_the_next_waits_for_its_first_data(writer, reader, cpu_s, expected) -> None:
-    active = {3: stage(*writer)._replace(cpu_s=cpu_s), 4: stage(*reader)._replace(demand=0.0, cpu_s=0.05)}
+def test_a_new_stage_is_known_while_the_next_waits_for_its_first_data(standard_input, cpu_s, expected):
+    reader = OpenChannels(frozenset(b"ab"), standard_input=ord(standard_input))
+    active = {3: stage("", "a")._replace(cpu_s=cpu_s), 4: ActiveProcess(0.0, 0.05, channels=reader)}
     assert [Forest(SIBLINGS, active).is_unproven_stage(pid) for pid in (2, 3, 4)] == [False, expected, expected]
 
 
