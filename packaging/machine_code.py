@@ -76,7 +76,7 @@ PROGRAMS: tuple[Executable | InjectedCode, ...] = (
     InjectedCode(CHECKOUT / "migrated/inplace/spinner.c", room_bytes=4096),
     InjectedCode(CHECKOUT / "migrated/resources/cputime/amend.c", room_bytes=2900),
     InjectedCode(CHECKOUT / "migrated/resources/identity/translate.c", room_bytes=7168),
-    InjectedCode(CHECKOUT / "migrated/resources/semaphores/forward.c", room_bytes=3700),
+    InjectedCode(CHECKOUT / "migrated/resources/pools/semaphores/forward.c", room_bytes=3700),
 )
 
 

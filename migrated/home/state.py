@@ -19,13 +19,10 @@ import msgspec
 from migrated.core.commit_states import State, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
-from migrated.core.lock_use import LockUse
-from migrated.core.page_runs import Run
 from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
 from migrated.core.recovery.outlook import LossOutlook
-from migrated.core.recovery.task_log import QueueTransfer
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
@@ -36,6 +33,7 @@ from migrated.home.fence import JobFence
 from migrated.home.job.description import JobDescription
 from migrated.home.job.originals import JobDeputies
 from migrated.home.job.request import PresentRequest
+from migrated.home.job.worker import JobAsWorker
 from migrated.home.journal import JobJournal, Record
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.ledger import PointLedger
@@ -169,7 +167,7 @@ class HomeState:
     holding: KindContexts = field(default_factory=KindContexts)
     job_control: JobControl = field(init=False)
     recall_judges: dict[Cause, RecallJudge] = field(default_factory=dict)
-    lock_use: LockUse | None = None
+    worker: JobAsWorker = field(init=False)
     lingering: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     tree_locks: TreeLocks = field(init=False)
     session: HostSession | None = None
@@ -201,6 +199,7 @@ class HomeState:
         self.id_claim = IdClaim(self.run_dir)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.points = PointLedger(self.spec.recovery, self.relays)
+        self.worker = JobAsWorker(self.originals, self.points)
         self.remote_children = RemoteChildren(lambda: self.deputies)
         self.kinds = list(create_sides(self))
 
@@ -233,10 +232,6 @@ class HomeState:
         return Path(self.spec.run_dir)
 
     @property
-    def inherited_pages(self) -> list[Run]:
-        return self.originals.inherited
-
-    @property
     def carries_cpu_time(self) -> bool:
         return self.spec.carry_cpu_time
 
@@ -255,15 +250,10 @@ class HomeState:
         return self.session is not None and self.lease.has_lapsed(now())
 
     @property
-    def shares_semaphores(self) -> bool:
-        """Whether the tree shares semaphores with processes at home, as a pool's worker does."""
-        return self.lock_use is not None
-
-    @property
     def outlook(self) -> LossOutlook:
         """What the loss of its host would mean for the tree now."""
         outlook = self.points.outlook(self.worked_until_s)
-        is_stuck = self.shares_semaphores and self.is_waiting and self.points.point is None
+        is_stuck = self.worker.shares_semaphores and self.is_waiting and self.points.point is None
         return outlook.with_remark(stuck_pool_notice(self.tree.facts.pgid)) if is_stuck else outlook
 
     @property
@@ -309,12 +299,6 @@ class HomeState:
 
     def void_point(self, why: Reason) -> None:
         self.points.void(why)
-
-    def before_result(self) -> None:
-        self.points.before_result()
-
-    def log_transfer(self, transfer: QueueTransfer) -> None:
-        self.points.log_transfer(transfer)
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         self.events.put_nowait(job)

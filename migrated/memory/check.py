@@ -45,7 +45,7 @@ def mapping_reasons(pid: int, pids: set[int]) -> list[Reason]:
         raise ProcessVanished(pid)
     reasons = []
     own_memory: set[tuple[str, str]] = set()
-    for line in (one for one in lines if not one.is_semaphore):  # see resources/semaphores
+    for line in (one for one in lines if not one.is_semaphore):  # see resources/pools/semaphores
         name, shared = line.name, line.is_shared
         if reason := _kind_reason(pid, line):
             reasons.append(reason)

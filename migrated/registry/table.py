@@ -7,7 +7,7 @@ Where the order matters:
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
 * `anonfd` after any kind for one sort of anonymous descriptor: it judges all that are left.
-* `semaphores` after `pipes`, whose sources it replaces, and before `files`, which must not find them in the images.
+* `pools` after `pipes`, whose sources it replaces, and before `files`, which must not find them in the images.
 * `files` before `locks`: locks are matched to descriptors by the paths that `files` has corrected.
 * `files` before `inet`: dirty pages reach home before the network stops.
 * `sysv` after the kinds that hold descriptors: it thaws the tree for a moment to inject system calls.
@@ -31,7 +31,7 @@ from migrated.resources.merging.kind import MERGING
 from migrated.resources.mpi.kind import MPI
 from migrated.resources.names.kind import NAMES
 from migrated.resources.pipes.kind import PIPES
-from migrated.resources.semaphores.kind import SEMAPHORES
+from migrated.resources.pools.kind import POOLS
 from migrated.resources.signals.kind import SIGNALS
 from migrated.resources.sysv.kind import SYSTEM_V
 from migrated.resources.timers.kind import TIMERS
@@ -47,7 +47,7 @@ RESOURCES: Final = (
     COUNTERS,
     PIPES,
     UNIX,
-    SEMAPHORES,
+    POOLS,
     FILES,
     IDENTITY,
     LOCKS,

@@ -33,7 +33,7 @@ from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.tree import Survey
 from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.process_state import BodyState
-from migrated.resources.semaphores.mappings import file_id, mapped_elsewhere, semaphores_of
+from migrated.resources.pools.semaphores.mappings import file_id, mapped_elsewhere, semaphores_of
 from migrated.survey.check import survey
 from omprotocol.errors import MosixError
 

@@ -66,7 +66,7 @@ def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") ->
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
     cause = "cannot be recovered" if home.is_given_up else f"was lost with node {node}"
     show(home, f"process {home.pid} {cause}, and is killed: {why}.")
-    if home.shares_semaphores:
+    if home.worker.shares_semaphores:
         advice = pool_end_advice(home.tree.facts.pgid)
         _log.error("process.pool_stuck", extra={"pid": home.pid, "advice": advice})
         show(home, f"the whole pool of process {home.pid} is now stuck, unless it reports an error. {advice}.")
@@ -89,7 +89,7 @@ def announce_wait(home: HomeState, why: Reason) -> None:
     else:
         state, outlook = f"waits for node {node}, which is silent", f"It goes on if the node returns within {kept_for}."
     obstacle, ending = why_waiting(home.pid, str(why), why.code), f"To end it now and keep its files: kill -9 {pids}"
-    if home.shares_semaphores:
+    if home.worker.shares_semaphores:
         ending = f"{stuck_pool_notice(home.tree.facts.pgid)}."
     show(home, f"process {home.pid} ({home.tree.facts.comm}) {state}. {obstacle} {outlook} {ending}")
 

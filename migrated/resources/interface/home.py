@@ -89,13 +89,32 @@ class RecallJudge(Protocol):
         """The process could not be brought home, and stays on its host."""
 
 
+class PoolWorker(Protocol):
+    """What a tree shares with the parent and the other workers of its pool."""
+
+    lock_use: LockUse | None
+    """Set by the kind that serves locks which the tree shares with processes at home."""
+
+    @property
+    def shares_semaphores(self) -> bool:
+        """Whether the tree shares semaphores with processes at home."""
+
+    @property
+    def inherited_pages(self) -> list[Run]:
+        """The pages that the root shared with its parent when it left home, if they are many."""
+
+    def before_result(self) -> None:
+        """Give up the recovery point unless the task whose result is about to be delivered could be repeated."""
+
+    def log_transfer(self, transfer: QueueTransfer) -> None:
+        """Keep what a recovery needs to repeat a transfer that has just been made, or give up the point."""
+
+
 class Home(Protocol):
     """What a kind may use of the home shim.  A kind's constructor sets `job_control` or adds to `recall_judges`."""
 
     job_control: JobControl
     recall_judges: dict[Cause, RecallJudge]
-    lock_use: LockUse | None
-    """Set by the kind that serves locks which the tree shares with processes at home."""
 
     @property
     def pid(self) -> int:
@@ -118,8 +137,8 @@ class Home(Protocol):
         """The deputies by PID, the root's first; empty until the first move is complete."""
 
     @property
-    def inherited_pages(self) -> list[Run]:
-        """The pages that the root shared with its parent when it left home, if they are many."""
+    def worker(self) -> PoolWorker:
+        """What the tree has in common with its pool, if it has one."""
 
     @property
     def session(self) -> Session | None:
@@ -179,12 +198,6 @@ class Home(Protocol):
 
     def void_point(self, why: Reason) -> None:
         """Give up the tree's recovery point."""
-
-    def before_result(self) -> None:
-        """Give up the recovery point unless the task whose result is about to be delivered could be repeated."""
-
-    def log_transfer(self, transfer: QueueTransfer) -> None:
-        """Keep what a recovery needs to repeat a transfer that has just been made, or give up the point."""
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         """Run `job` in sequence with the body's stops and its exit.  If a move interrupts it, it is run again."""

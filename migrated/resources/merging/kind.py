@@ -35,8 +35,8 @@ class InheritedPages(Section):
 
 class HomeMerging(HomeSide):
     def describe(self, prepare: Prepare, move: Move) -> None:
-        if self.home.inherited_pages:
-            prepare.add(InheritedPages(self.home.inherited_pages))
+        if self.home.worker.inherited_pages:
+            prepare.add(InheritedPages(self.home.worker.inherited_pages))
 
 
 class GuestMerging(GuestSide):

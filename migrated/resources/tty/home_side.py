@@ -120,7 +120,7 @@ class HomeTerminal(HomeSide):
         yield
 
     def _is_worker(self) -> bool:
-        return self.home.lock_use is not None
+        return self.home.worker.shares_semaphores
 
     def resume(self) -> None:
         relay = self.home.relays.terminal

@@ -5,7 +5,7 @@ network while the whole pool waits.  The methods here describe the queue to the 
 They call the library's methods at home, and whenever the shims do not serve the call.
 A pool's worker that is recovered after the loss of its host first repeats its calls since the recovery point.
 
-The other half is migrated/resources/semaphores/queue_requests.py; see also docs/dev/resources.md.
+The other half is migrated/resources/pools/queues/requests.py; see also docs/dev/resources.md.
 """
 
 from __future__ import annotations

@@ -19,15 +19,15 @@ from migrated.core.x86 import Call
 from migrated.probe.status import children
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.semaphores import semaphore
-from migrated.resources.semaphores.guarded_pipes import GuardedSource
-from migrated.resources.semaphores.hooks import NO_LIBRARY, hook_process
-from migrated.resources.semaphores.leave_library import IN_HANDLER
-from migrated.resources.semaphores.mappings import semaphores_of
-from migrated.resources.semaphores.messages import PipeFilled
-from migrated.resources.semaphores.queue_home import announce_message
-from migrated.resources.semaphores.semaphore import Semaphore
-from migrated.resources.semaphores.substitutes import map_at, map_substitutes
+from migrated.resources.pools.messages import PipeFilled
+from migrated.resources.pools.queues.guarded_pipes import GuardedSource
+from migrated.resources.pools.queues.home_end import announce_message
+from migrated.resources.pools.semaphores import semaphore
+from migrated.resources.pools.semaphores.hooks import NO_LIBRARY, hook_process
+from migrated.resources.pools.semaphores.leave_library import IN_HANDLER
+from migrated.resources.pools.semaphores.mappings import semaphores_of
+from migrated.resources.pools.semaphores.semaphore import Semaphore
+from migrated.resources.pools.semaphores.substitutes import map_at, map_substitutes
 from migrated.survey.check import survey
 
 pytestmark = pytest.mark.root

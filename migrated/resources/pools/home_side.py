@@ -29,10 +29,7 @@ from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.resources.semaphores.guarded_pipes import GuardedSource
-from migrated.resources.semaphores.hooks import hook_process
-from migrated.resources.semaphores.mappings import FileId, file_id, mapped_elsewhere, semaphores_of
-from migrated.resources.semaphores.messages import (
+from migrated.resources.pools.messages import (
     RELAY_KIND,
     Operation,
     PipeData,
@@ -46,10 +43,13 @@ from migrated.resources.semaphores.messages import (
     SemaphoreResult,
     SemaphoresAtHome,
 )
-from migrated.resources.semaphores.placeholders import with_placeholders
-from migrated.resources.semaphores.queue_home import announce_message, perform
-from migrated.resources.semaphores.semaphore import Semaphore
-from migrated.resources.semaphores.substitutes import map_at, substitutes_of
+from migrated.resources.pools.queues.guarded_pipes import GuardedSource
+from migrated.resources.pools.queues.home_end import announce_message, perform
+from migrated.resources.pools.semaphores.hooks import hook_process
+from migrated.resources.pools.semaphores.mappings import FileId, file_id, mapped_elsewhere, semaphores_of
+from migrated.resources.pools.semaphores.placeholders import with_placeholders
+from migrated.resources.pools.semaphores.semaphore import Semaphore
+from migrated.resources.pools.semaphores.substitutes import map_at, substitutes_of
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.reason import Reason
@@ -120,7 +120,7 @@ class HomeSemaphores(HomeSide):
         self._session = session
         self._stalled_since.clear()
         self._meter = LockMeter()
-        self.home.lock_use = self._meter.use if self.semaphores else None
+        self.home.worker.lock_use = self._meter.use if self.semaphores else None
         for relay in self._guarded():
             if relay.source is not None:
                 relay.source.close()
@@ -140,7 +140,7 @@ class HomeSemaphores(HomeSide):
             case QueueCall() if is_current and len(self._tasks) < _CALLS_MAX:
                 self._meter.note_declared()
                 if message.operation is QueueOperation.PUT:
-                    self.home.before_result()
+                    self.home.worker.before_result()
                 self._spawn(self._serve_queue(message, session), "queue")
             case QueueCall(thread=thread):
                 session.link.post(QueueResult(thread, QueueOutcome.UNSERVED))

@@ -19,8 +19,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.relay.messages import EndOfInput
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide, Obstacle, Severity
-from migrated.resources.semaphores.guarded_pipes import GuardedPipe
-from migrated.resources.semaphores.messages import (
+from migrated.resources.pools.messages import (
     RELAY_KIND,
     Operation,
     PipeData,
@@ -32,8 +31,9 @@ from migrated.resources.semaphores.messages import (
     SemaphoreResult,
     SemaphoresAtHome,
 )
-from migrated.resources.semaphores.queue_guest import GuestQueues
-from migrated.resources.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
+from migrated.resources.pools.queues.guarded_pipes import GuardedPipe
+from migrated.resources.pools.queues.guest_end import GuestQueues
+from migrated.resources.pools.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
 from migrated.wire.messages import Message
 
 

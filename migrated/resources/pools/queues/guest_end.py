@@ -19,10 +19,10 @@ from functools import partial
 from migrated.linux.seccomp_notify import InterceptedCall, answer, still_waits
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.interface.guest_side import Guest
-from migrated.resources.semaphores.guarded_pipes import GuardedPipe
-from migrated.resources.semaphores.messages import QueueCall, QueueOperation, QueueOutcome, QueueResult
-from migrated.resources.semaphores.queue_requests import QueueRequest
-from migrated.resources.semaphores.substitutes import number_at, wake_sleepers
+from migrated.resources.pools.messages import QueueCall, QueueOperation, QueueOutcome, QueueResult
+from migrated.resources.pools.queues.guarded_pipes import GuardedPipe
+from migrated.resources.pools.queues.requests import QueueRequest
+from migrated.resources.pools.semaphores.substitutes import number_at, wake_sleepers
 
 _log = logging.getLogger(__name__)
 

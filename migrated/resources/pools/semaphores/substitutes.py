@@ -21,7 +21,7 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import read_memory
 from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee, raw_syscall
-from migrated.resources.semaphores import futex
+from migrated.resources.pools.semaphores import futex
 
 _HEAD: Final = bytes(8) + b"omES" + b"a semaphore at home\0"
 """The size of a sem_t.  The mark is where a real one has its flags."""

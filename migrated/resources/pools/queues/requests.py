@@ -14,7 +14,7 @@ from typing import Final
 
 from migrated.core.recovery.task_log import MAILBOX, MAILBOX_MARK
 from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.resources.semaphores.messages import MESSAGE_BYTES_MAX, QueueResult
+from migrated.resources.pools.messages import MESSAGE_BYTES_MAX, QueueResult
 
 _ASKED: Final = struct.Struct("=4Q")
 """The pipe's descriptor, the address of the counting semaphore or 0, and the address and size of the buffer."""

@@ -19,7 +19,7 @@ from migrated.relay.messages import InputAnswer, PeekedInputRead
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.read_on_demand import AnnouncedInput, OnDemand
 from migrated.relay.reopen import read_nonblocking
-from migrated.resources.semaphores.messages import PipeFilled, PipeWanted
+from migrated.resources.pools.messages import PipeFilled, PipeWanted
 
 _READ_BYTES, _COPY_BYTES = 64 << 10, 4096
 

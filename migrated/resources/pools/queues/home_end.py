@@ -20,9 +20,9 @@ from migrated.core.recovery.task_log import QueueTransfer
 from migrated.linux.poll import readable, until_readable, until_writable
 from migrated.relay.reopen import read_nonblocking
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.semaphores.guarded_pipes import GuardedSource
-from migrated.resources.semaphores.messages import QueueCall, QueueOperation, QueueOutcome, QueueResult
-from migrated.resources.semaphores.semaphore import Semaphore
+from migrated.resources.pools.messages import QueueCall, QueueOperation, QueueOutcome, QueueResult
+from migrated.resources.pools.queues.guarded_pipes import GuardedSource
+from migrated.resources.pools.semaphores.semaphore import Semaphore
 
 _LENGTH_BYTES: Final = 4
 _READ_BYTES: Final = 64 << 10
@@ -53,7 +53,9 @@ class _Transfer:
         """`data` has been read or written."""
         if is_whole and len(data) <= _LOGGED_BYTES_MAX:
             call = self._call
-            self._home.log_transfer(QueueTransfer(call.mailbox, self._is_result, call.fd, bytes(data[_LENGTH_BYTES:])))
+            self._home.worker.log_transfer(
+                QueueTransfer(call.mailbox, self._is_result, call.fd, bytes(data[_LENGTH_BYTES:]))
+            )
         elif data:
             self.void_point()
 

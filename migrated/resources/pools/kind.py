@@ -17,10 +17,10 @@ from migrated.probe.maps import MapsLine, read_layout
 from migrated.probe.status import ProcessStatus
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
-from migrated.resources.semaphores.guest_side import GuestSemaphores
-from migrated.resources.semaphores.home_side import HomeSemaphores
-from migrated.resources.semaphores.hooks import NO_LIBRARY
-from migrated.resources.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
+from migrated.resources.pools.guest_side import GuestSemaphores
+from migrated.resources.pools.home_side import HomeSemaphores
+from migrated.resources.pools.semaphores.hooks import NO_LIBRARY
+from migrated.resources.pools.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
 from omprotocol.reason import NO_REASON, Reason
 
 
@@ -46,4 +46,4 @@ def _obstacle(pid: int, line: MapsLine, descriptors: list[Descriptor]) -> Reason
     return Why.SHARED_MEMORY() if is_open or status.st_size != SEMAPHORE_BYTES else NO_REASON
 
 
-SEMAPHORES = Resource("semaphores", SemaphoresCheck, HomeSemaphores, GuestSemaphores)
+POOLS = Resource("pools", SemaphoresCheck, HomeSemaphores, GuestSemaphores)

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.linux.libc import libc
-from migrated.resources.semaphores import futex
-from migrated.resources.semaphores.mappings import SEMAPHORE_BYTES
+from migrated.resources.pools.semaphores import futex
+from migrated.resources.pools.semaphores.mappings import SEMAPHORE_BYTES
 from omprotocol.timeouts import scaled
 
 _LAYOUT: Final = struct.Struct("=III")

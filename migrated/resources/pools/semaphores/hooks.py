@@ -19,8 +19,8 @@ from migrated.patcher.symbols import find_functions
 from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, map_pages, relative
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.semaphores import forward
-from migrated.resources.semaphores.leave_library import Hazards, leave_library, leave_ranges
+from migrated.resources.pools.semaphores import forward
+from migrated.resources.pools.semaphores.leave_library import Hazards, leave_library, leave_ranges
 
 NO_LIBRARY: Final = Why.SEMAPHORE_LIBRARY()
 _MARK: Final = b"\x0f\x0bomSEM2"  # the digit is the version of the page

@@ -1,0 +1,1 @@
+"""The queues of a pool: pipes that several processes use under a semaphore."""
