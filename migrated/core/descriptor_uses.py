@@ -1,4 +1,4 @@
-"""The system calls by which a process can use a descriptor that is neither a directory nor a regular file.  Pure.
+"""The system calls by which a process can use a descriptor that is not a directory.  Pure.
 
 Calls that cause a restore in place anyway, such as setns(2), are left out.
 """

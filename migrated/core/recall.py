@@ -55,6 +55,9 @@ class Cause(enum.StrEnum):
     """The process stays away if its deputy can take the lock."""
     NEW_NAME = "new-name"
     """Of a placed job only.  It stays away once its deputy shows the name."""
+    SHARED_MEMORY = "shared-memory"
+    """The name is the label of the dormant memory, as for SHARED_VALUES."""
+    SHARED_VALUES = "shared-values"
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -114,6 +117,8 @@ RULES: Final = {
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
     Cause.RECORD_LOCK: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.NEW_NAME: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
+    Cause.SHARED_MEMORY: RecallRule("it was about to use {name}", needs_place=True),
+    Cause.SHARED_VALUES: RecallRule("it made too many reads and writes of values in {name}", needs_place=True),
     Cause.SHARED_WATCH: RecallRule(
         "it was about to watch with epoll a descriptor that a process at home shares",
         RUNS_AWAY,

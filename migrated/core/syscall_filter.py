@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from migrated.core.descriptor_uses import BY_ARGUMENT, INDIRECT
+from migrated.core.memory_uses import FEWER_ADDRESSES, NESTED, REGISTERS
+from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import (
     HOOK_MARK,
@@ -50,6 +52,7 @@ ALLOW: Final = 0x7FFF_0000
 _ERRNO: Final = 0x0005_0000
 X86_64: Final = 0xC000_003E
 _LOAD, _AND, _JUMP, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x05, 0x15, 0x35, 0x06
+_IF_ABOVE: Final = 0x25
 _NUMBER_AT, _ARCHITECTURE_AT, _ADDRESS_AT, _ARGUMENTS_AT = 0, 4, 8, 16
 _MARK_AT: Final = _ARGUMENTS_AT + 5 * 8
 _FORMAT: Final = struct.Struct("=HBBI")
@@ -126,6 +129,31 @@ def watching(descriptors: Sequence[int]) -> bytes:
     for position, calls in BY_ARGUMENT.items():
         code += _if_called(calls, _unless_injected((_load_argument(position), *tests)))
     return _pack(code) if descriptors else b""
+
+
+def watching_memory(ranges: Sequence[Run]) -> bytes:
+    """Like `watching`, for every call that may use memory in these ranges of addresses."""
+    tests = [_notify_if_within(position, ranges) for position in reversed(range(REGISTERS))]
+    code = tuple(one for test in tests for one in test)
+    for count, calls in FEWER_ADDRESSES.items():  # these jump to the last tests
+        code = _if_called(calls, (_Instruction(_JUMP, len(code) - count * len(tests[0])),)) + code
+    return _pack(_unless_injected(_if_called(NESTED, (_Instruction(_RETURN, NOTIFY),)) + code)) if ranges else b""
+
+
+def _notify_if_within(position: int, ranges: Sequence[Run]) -> _Code:
+    """BPF compares 32 bits at a time, so each range is cut where the upper half of its addresses changes."""
+    code: _Code = ()
+    for start, length in ranges:
+        last = start + length - 1
+        for upper in range(start >> 32, (last >> 32) + 1):
+            lower_half = (
+                _load_argument(position),
+                _Instruction(_IF_AT_LEAST, max(start, upper << 32) & INT, 0, 2),
+                _Instruction(_IF_ABOVE, min(last, upper << 32 | INT) & INT, 1),
+                _Instruction(_RETURN, NOTIFY),
+            )
+            code += _if_equal(_ARGUMENTS_AT + 8 * position + 4, upper, lower_half)
+    return code
 
 
 def uses_notifications(program: bytes) -> bool:

@@ -65,6 +65,7 @@ class DumpRequest(msgspec.Struct, kw_only=True):
     leave_memory: bool = False  # private anonymous memory stays in the process: see images/pagemap.py
     unscanned: dict[int, list[tuple[int, int]]] = {}  # with leave_memory, ranges to skip: see syscall_overrides.py
     hidden_fds: dict[int, list[int]] = {}  # by PID, descriptors to leave out: see syscall_overrides.py
+    hidden_mappings: dict[int, list[int]] = {}  # the same for the mappings that start at these addresses
     hold_fds: list[int] = []  # kept open by the helper while it may touch the target, e.g. a lock
     ghost_limit_bytes: int = DEFAULT_GHOST_LIMIT_BYTES
     link_remap: bool = True
@@ -221,7 +222,9 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
     """
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:
-        with overridden_syscalls(request.system_v_shown, request.unscanned, request.hidden_fds):
+        with overridden_syscalls(
+            request.system_v_shown, request.unscanned, request.hidden_fds, request.hidden_mappings
+        ):
             yield
         return
     if request.system_v_shown is None and syscalls.has_capability(syscalls.CAP_SYS_RESOURCE):

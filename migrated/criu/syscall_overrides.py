@@ -11,6 +11,7 @@
 * ioctl(2) PAGEMAP_SCAN: in ranges whose pages openMosix sends itself, CRIU finds none.  It would otherwise pin each of
   them in a pipe, which takes 0.1 s per GiB.
 * getdents64(2): descriptors that stay at home are missing from /proc/PID/fd, so CRIU does not touch them.
+* openat(2): in the same way, mappings that stay at home are missing from /proc/PID/smaps.
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
 
 All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c
@@ -28,6 +29,7 @@ import os
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, without
@@ -35,9 +37,10 @@ from migrated.criu.aborted_dump import channels_kept_open
 from migrated.linux.kernel_features import PAGEMAP_SCAN
 from migrated.linux.libc import libc
 from migrated.linux.poll import readable
-from migrated.linux.procfs import status_fields
-from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
+from migrated.linux.procfs import read_path_argument, status_fields
+from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer_with_descriptor
 from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.maps import SMAPS, smaps_without
 from migrated.ptrace.fd_state import read_limits
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP, _SYS_IOCTL = 317, 302, 101, 231, 16
@@ -46,6 +49,7 @@ _FIRST_AT, _SECOND_AT, _OPTIONS_AT = 16, 24, 40
 _SCAN_RANGE, _SCAN_RANGE_AT = struct.Struct("QQ"), 16  # in struct pm_scan_arg; walk_end follows
 _Ranges = Mapping[int, Sequence[Run]]
 _Numbers = Mapping[int, Collection[int]]
+_SYS_OPENAT, _AT_FDCWD = 257, 0xFFFF_FF9C
 _SYS_GETDENTS64, _DIRENT = 217, struct.Struct("=16xHx")  # d_reclen of struct linux_dirent64; the name follows
 _IPC_CALLS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
 """shmctl, semctl, msgctl -> kind of object, index of the command argument, the command that reads one slot of the table
@@ -63,25 +67,37 @@ _STATUS_BYTES = 256  # more than any struct shmid_ds, semid_ds, msqid_ds
 _COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in common
 
 
+class _Omissions(NamedTuple):
+    shown: Mapping[str, Collection[int]]
+    unscanned: _Ranges
+    hidden: _Numbers
+    unmapped: _Numbers
+
+
 @contextlib.contextmanager
 def overridden_syscalls(
-    shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges | None = None, hidden: _Numbers | None = None
+    shown: Mapping[str, Collection[int]] | None,
+    unscanned: _Ranges | None = None,
+    hidden: _Numbers | None = None,
+    unmapped: _Numbers | None = None,
 ) -> Iterator[None]:
     """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
     Those processes must exit before the block ends.
     `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
     `unscanned`: by PID, the ranges in which CRIU finds no pages.
-    `hidden`: by PID, the descriptors that it does not find.
+    `hidden`: by PID, the descriptors that it does not find.  `unmapped`: the same for mappings, by their starts.
     The calling thread keeps the filter afterwards.  Raises OSError.
     """
     reader, writer = os.pipe()
     server = threading.Thread(
-        target=_serve, args=(reader, shown, unscanned or {}, hidden or {}), name="CRIU's questions"
+        target=_serve,
+        args=(reader, _Omissions(shown or {}, unscanned or {}, hidden or {}, unmapped or {})),
+        name="CRIU's questions",
     )
     server.start()  # before the filter, which it would inherit
     try:
-        program = _filter(ipc=shown is not None, scans=bool(unscanned), listings=bool(hidden))
+        program = _filter(ipc=shown is not None, scans=bool(unscanned), listings=bool(hidden), opens=bool(unmapped))
         os.write(writer, struct.pack("i", _listener(program)))
         yield
     finally:
@@ -117,10 +133,12 @@ def _thread_statuses(pid: int) -> Iterator[dict[str, str]]:
                 yield status_fields(f"{pid}/task/{tid}")
 
 
-def _filter(*, ipc: bool, scans: bool = False, listings: bool = False) -> list[tuple[int, int, int, int]]:
+def _filter(
+    *, ipc: bool, scans: bool = False, listings: bool = False, opens: bool = False
+) -> list[tuple[int, int, int, int]]:
     """The BPF program as (opcode, jump if true, jump if false, operand).
 
-    `ipc`, `scans`, `listings`: also intercept System V calls, PAGEMAP_SCAN, and getdents64.
+    `ipc`, `scans`, `listings`, `opens`: also intercept System V calls, PAGEMAP_SCAN, getdents64, and openat.
     """
     calls = [*(_IPC_CALLS if ipc else ()), *([_SYS_GETDENTS64] if listings else ())]
     to_end = len(calls) + 12
@@ -131,8 +149,16 @@ def _filter(*, ipc: bool, scans: bool = False, listings: bool = False) -> list[t
         (_JUMP_IF_EQUAL, 0, 1, PAGEMAP_SCAN),
         (_RETURN, 0, 0, _USER_NOTIF),
     ]
+    relative_open = [
+        (_LOAD, 0, 0, 0),
+        (_JUMP_IF_EQUAL, 0, 3, _SYS_OPENAT),
+        (_LOAD, 0, 0, _FIRST_AT),
+        (_JUMP_IF_EQUAL, 1, 0, _AT_FDCWD),  # as in posix_spawn, which holds the GIL
+        (_RETURN, 0, 0, _USER_NOTIF),
+    ]
     return [
         *(scan if scans else ()),
+        *(relative_open if opens else ()),
         (_LOAD, 0, 0, 0),  # the number of the call
         *((_JUMP_IF_EQUAL, to_end - at, 0, call) for at, call in enumerate(calls)),
         (_JUMP_IF_EQUAL, 0, 2, _SYS_EXIT_GROUP),
@@ -152,19 +178,17 @@ def _filter(*, ipc: bool, scans: bool = False, listings: bool = False) -> list[t
     ]
 
 
-def _serve(control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges, hidden: _Numbers) -> None:
+def _serve(control_fd: int, omissions: _Omissions) -> None:
     if not (message := os.read(control_fd, 4)):
         return  # there is no filter
     (listener,) = struct.unpack("i", message)
     try:
-        _answer_all(listener, control_fd, shown, unscanned, hidden)
+        _answer_all(listener, control_fd, omissions)
     finally:
         os.close(listener)  # a later call then fails instead of blocking for ever
 
 
-def _answer_all(
-    listener: int, control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges, hidden: _Numbers
-) -> None:
+def _answer_all(listener: int, control_fd: int, omissions: _Omissions) -> None:
     limits_of = functools.cache(read_limits)  # CRIU queries the limits one by one
     while control_fd not in readable([control_fd, listener]):
         notification = bytearray(_NOTIFICATION.size)
@@ -177,13 +201,18 @@ def _answer_all(
                 after.enter_context(channels_kept_open(caller))
                 answer = _CONTINUE
             elif call == _SYS_IOCTL:
-                answer = _answer_scan(caller, arguments, unscanned)
+                answer = _answer_scan(caller, arguments, omissions.unscanned)
             elif call == _SYS_GETDENTS64:
-                answer = _answer_listing(caller, arguments, hidden)
+                answer = _answer_listing(caller, arguments, omissions.hidden)
+            elif call == _SYS_OPENAT:
+                opening = InterceptedCall(identifier, caller, call, tuple(arguments), 0)
+                if _open_without_mappings(listener, opening, omissions.unmapped):
+                    continue
+                answer = _CONTINUE
             elif call == _SYS_PRLIMIT64:
                 answer = _answer_prlimit(caller, arguments, limits_of)
             else:
-                answer = _answer_ipc(caller, call, arguments, shown or {})
+                answer = _answer_ipc(caller, call, arguments, omissions.shown)
             fcntl.ioctl(listener, _SEND, _ANSWER.pack(identifier, *answer))
 
 
@@ -233,6 +262,19 @@ def _entries_except(names: Collection[bytes], entries: bytes) -> Iterator[bytes]
         if entries[_DIRENT.size : length].partition(b"\0")[0] not in names:
             yield entries[:length]
         entries = entries[length:]
+
+
+def _open_without_mappings(listener: int, call: InterceptedCall, unmapped: _Numbers) -> bool:
+    """Answer the open of such a process's smaps with an edited copy.  Returns False for any other open."""
+    if read_path_argument(call.tid, call.words[1]) != SMAPS.encode():
+        return False
+    pid = int(os.path.basename(os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}")))
+    with open(os.memfd_create(SMAPS), "wb") as copy:
+        copy.write(smaps_without(pid, unmapped.get(pid, ())))
+        copy.flush()
+        os.lseek(copy.fileno(), 0, os.SEEK_SET)
+        answer_with_descriptor(listener, call, copy.fileno(), cloexec=False)
+    return True
 
 
 def _answer_ipc(caller: int, call: int, arguments: list[int], shown: Mapping[str, Collection[int]]) -> _Answer:

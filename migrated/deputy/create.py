@@ -35,7 +35,7 @@ _F_DUPFD_CLOEXEC = 1030
 _SFD_NONBLOCK, _SFD_CLOEXEC = 0o4000, 0o2000000
 _PROT_RX, _PROT_RW = 5, 3
 _MAP_PRIVATE_ANONYMOUS, _MAP_GROWSDOWN, _MAP_NORESERVE = 0x22, 0x100, 0x4000
-_MADV_DONTNEED, _MADV_REMOVE, _MADV_DONTNEED_LOCKED = 4, 9, 24
+_MADV_DONTNEED, _MADV_DONTNEED_LOCKED = 4, 24
 # The deputy's descriptors stay below the usual limit, since the kernel's table takes 8 bytes per number.  A body that
 # uses the same numbers cannot be restored in place.
 _FD_CEILING = 1024
@@ -345,11 +345,9 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Deputy, kept: Sequenc
     _quietly(main.write, record.stack, struct.pack("4Q", _SIG_IGN, 0, 0, 0))
     _quietly(main.call, Call.RT_SIGACTION, signal.SIGCHLD, record.stack, 0, 8)
     for mapping in read_mappings(pid):
-        if mapping.name.startswith("/SYSV"):  # so that the segment can be removed, and its id used again
+        # MADV_DONTNEED would not free these, and MADV_REMOVE would erase dormant memory for its other users.
+        if mapping.name.startswith("/SYSV") or mapping.is_shared_anonymous:
             _quietly(main.call, Call.MUNMAP, mapping.start, mapping.end - mapping.start)
-        elif mapping.is_shared_anonymous:
-            # Only this tree uses the shared memory, and MADV_DONTNEED would not free it.
-            _quietly(main.call, Call.MADVISE, mapping.start, mapping.end - mapping.start, _MADV_REMOVE)
     for start, end in _droppable(pid, record.own_ranges):
         for low, length, is_kept in split(start, end - start, kept):
             if not is_kept:

@@ -63,6 +63,7 @@ def begin_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: 
     guest.home_revision = prepare.revision
     guest.affinities = {tid: one.processors for tid, one in prepare.attributes.items()}
     guest.kinds = maker.create_sides(arrival)
+    guest.watched_memory = arrival.needs.watched_memory
     for spec in prepare.relays:
         if not any(spec.kind in kind.relayed for kind in guest.kinds):
             raise ValueError(f"no relay for a {spec.kind}")

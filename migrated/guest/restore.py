@@ -117,8 +117,8 @@ class CriuBodyMaker(BodyMaker):
         guest = self._guest
         guest.jail.request(ReleaseBody())
         await guest.expect(BodyRestored)
-        if arrival.prepare.is_traced:
-            guest.create_tracing(is_placed=False).attach()
+        if arrival.prepare.is_traced or arrival.memory_at_home:
+            guest.create_tracing(arrival, is_placed=False).attach()
         if guest.jail.spec.starts_frozen:
             adjust(guest, arrival, self._deferred)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import LockTarget
+from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Rule
 from migrated.core.syscall_table import entry_for, entry_without_exec_for
@@ -30,7 +31,7 @@ from migrated.probe.status import state_of
 from migrated.processors.on_host import GuestTracing
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Data
-from migrated.resources.interface.guest_side import Departure, GuestSide, Severity
+from migrated.resources.interface.guest_side import Arrival, Departure, GuestSide, Severity
 from migrated.wire.fault_points import fault_point
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Message
@@ -65,7 +66,8 @@ class GuestState:
         self._table = table
         self.recalls = GuestRecalls(link.post, self.call_table)
         self.tracing: GuestTracing | None = None
-        """Set before the body runs, if the tree has run on a processor of another kind."""
+        """Set before the body runs, if the tree has run on a processor of another kind, or has dormant memory."""
+        self.watched_memory: list[Run] = []
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()
 
@@ -139,10 +141,12 @@ class GuestState:
                             return True
         return False
 
-    def create_tracing(self, *, is_placed: bool) -> GuestTracing:
+    def create_tracing(self, arrival: Arrival, *, is_placed: bool) -> GuestTracing:
         """Set `tracing`, which is not attached yet."""
-        is_at_home = self.spec.home == self.spec.node
-        self.tracing = GuestTracing(self.jail, self.recalls.hold_thread, is_at_home=is_at_home, is_placed=is_placed)
+        is_foreign = arrival.prepare.is_traced and self.spec.home != self.spec.node
+        self.tracing = GuestTracing(
+            self.jail, self.recalls.hold_thread, arrival.memory_at_home, is_foreign=is_foreign, is_placed=is_placed
+        )
         return self.tracing
 
     def updates(self) -> Iterable[Message]:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from migrated.core.compatibility import PATHS_REVISION
 from migrated.core.errors import ProcessGone
+from migrated.core.memory_uses import direct_addresses, first_within
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import LOCAL_OPTION, STATS_OPTION
@@ -134,13 +135,16 @@ class GuestCalls:
 
     def _on_notification(self) -> None:
         call = next_call(self._listener)
-        if call is not None and is_examined(call):
+        if call is not None and is_examined(call) and not self._names_watched_memory(call):
             self._lookups.add(task := asyncio.create_task(self._examine_lookup(call), name="lookup"))
             task.add_done_callback(self._lookups.discard)
         elif call is not None:
             self._dispatch(call)
         elif any(event & select.POLLHUP for _, event in _poll(self._listener)):
             self.close()
+
+    def _names_watched_memory(self, call: InterceptedCall) -> bool:
+        return first_within(direct_addresses(call.number, call.words), self._guest.watched_memory) is not None
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
         is_local = self._guest.spec.is_local_guest
@@ -179,10 +183,10 @@ class GuestCalls:
     def _dispatch(self, call: InterceptedCall) -> None:
         tracing = self._guest.tracing
         try:
-            if call.number == PTRACE and tracing is not None and tracing.make_way(self._listener, call):
-                return
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
-            if not any(kind.intercept(self._listener, call) for kind in kinds):
+            if any(kind.intercept(self._listener, call) for kind in kinds):
+                return
+            if not (call.number == PTRACE and tracing is not None and tracing.make_way(self._listener, call)):
                 self.recalls.take(self._listener, call)
         except (ProcessGone, ProcessLookupError):
             answer(self._listener, call, None)

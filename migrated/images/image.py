@@ -44,6 +44,7 @@ _KINDS = {
     "ghost-file": _Kind(messages.GhostFileEntry),  # the file's contents follow: read only the first entry
     "ids": _Kind(messages.TaskKobjIdsEntry),
     "inventory": _Kind(messages.InventoryEntry, header_bytes=4),  # no common magic number
+    "memfd": _Kind(messages.MemfdInodeEntry, magic=0x48453499),
     "mm": _Kind(messages.MmEntry),
     "pagemap": _Kind(messages.PagemapEntry, head=messages.PagemapHead),
     "pstree": _Kind(messages.PstreeEntry),

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from migrated.images.image import FILES, decode, decode_first, frame
 from migrated.images.messages import FdinfoEntry, FdType, FileEntry
 
-_NO_OWNER = dict.fromkeys(("uid", "euid", "signum", "pid_type", "pid"), 0)
+NO_OWNER = dict.fromkeys(("uid", "euid", "signum", "pid_type", "pid"), 0)
 
 
 def with_placeholders(
@@ -26,7 +26,7 @@ def with_placeholders(
         table = f"fdinfo-{decode_first(ids, images[ids]).files_id}.img"
         for fd, its_flags in by_number.items():
             file_id += 1
-            eventfd = {"id": file_id, "flags": os.O_RDWR, "fown": _NO_OWNER, "counter": count}
+            eventfd = {"id": file_id, "flags": os.O_RDWR, "fown": NO_OWNER, "counter": count}
             images[FILES] += frame(FileEntry(type=FdType.EVENTFD, id=file_id, efd=eventfd))
             fd_flags = fcntl.FD_CLOEXEC if its_flags & os.O_CLOEXEC else 0
             images[table] += frame(FdinfoEntry(id=file_id, flags=fd_flags, type=FdType.EVENTFD, fd=fd))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from migrated.core.dormant_memory import placeholder_number
 from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER
 from migrated.probe.maps import Mapping
 from migrated.ptrace.process_state import BodyState, OpenFile
@@ -40,4 +41,4 @@ def lacking_mapping(mapping: Mapping, state: BodyState | None) -> str:
     """The same for one mapping.  `state`: that of its process, if it has been captured."""
     may_write = "w" in mapping.flags or (state is not None and state.wishes.may_write(mapping.start))
     is_lacking = mapping.is_shared and may_write and not mapping.is_shared_anonymous
-    return f"shared mapping of {mapping.name}" if is_lacking else ""
+    return f"shared mapping of {mapping.name}" if is_lacking and placeholder_number(mapping.name) is None else ""

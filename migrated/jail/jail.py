@@ -131,6 +131,7 @@ class Jail:
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
             watched_fds=needs.watched_fds,
+            watched_memory=needs.watched_memory,
         )
         self.request(request, [*inherited.values()])
 

@@ -18,7 +18,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from migrated.core.syscall_filter import watching
+from migrated.core.page_runs import Run
+from migrated.core.syscall_filter import watching, watching_memory
 from migrated.criu.locate import CriuInstallation
 from migrated.criu.restore import RestoreRequest, start_restore
 from migrated.images.processes import tasks
@@ -99,6 +100,7 @@ def launch(
     stats: bool,
     polls: bool = False,
     watched_fds: Sequence[int] = (),
+    watched_memory: Sequence[Run] = (),
     lazy_pages: bool = False,
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
@@ -137,7 +139,8 @@ def launch(
         intercepted = filter_program(
             members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home, may_exec=spec.may_exec
         )
-        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watching(watched_fds) + intercepted
+        watches = watching(watched_fds) + watching_memory(watched_memory)
+        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:

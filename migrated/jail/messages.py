@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.page_runs import Run
 from migrated.linux import seqpacket
 from migrated.probe.sched_attributes import Attributes
 
@@ -36,6 +37,7 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     """For this and the next, see `filter_program`."""
     polls: bool = False
     watched_fds: list[int] = []
+    watched_memory: list[Run] = []
     """See `JailNeeds`."""
     lazy_pages: bool = False
 

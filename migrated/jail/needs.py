@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from migrated.core.page_runs import Run
 from migrated.jail.standing.terminal import JobTerminal
 
 
@@ -17,6 +18,8 @@ class JailNeeds:
     intercepts_polls: bool = False
     watched_fds: list[int] = field(default_factory=list)
     """Every call that may use one of these descriptors is intercepted."""
+    watched_memory: list[Run] = field(default_factory=list)
+    """The same for these ranges of addresses."""
     tracked: dict[str, int] = field(default_factory=dict)
     """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
     terminal_fd: int | None = None

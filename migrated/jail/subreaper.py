@@ -254,6 +254,7 @@ class Subreaper:
             stats=request.stats,
             polls=request.polls,
             watched_fds=request.watched_fds,
+            watched_memory=request.watched_memory,
             lazy_pages=request.lazy_pages,
         )
 

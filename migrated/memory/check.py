@@ -11,18 +11,17 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from typing import Final
 
-from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import ProcessGone
 from migrated.core.mapping_kinds import WRITE_PROTECTED, flag_reason, may_be_pseudo_file, name_reason
 from migrated.core.page_runs import Run, within
 from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import read_mounts
 from migrated.memory.sharing import multiplying_reason
-from migrated.probe.maps import SPECIAL, MapsLine, maps_any_of, maps_lines, read_vm_flags
-from migrated.probe.relatives import is_outside
+from migrated.probe.maps import SPECIAL, MapsLine, maps_lines, read_vm_flags
+from migrated.probe.shared_memory import is_exclusive, shared_outside
 from migrated.probe.status import ProcessVanished
 from migrated.probe.tree import Survey
 from omprotocol.reason import NO_REASON, Reason
@@ -32,10 +31,10 @@ Tracked = Callable[[int], Sequence[Run]]
 """PID -> the ranges whose writes the present move tracks."""
 
 
-def mapping_reasons(pid: int, pids: set[int]) -> list[Reason]:
+def mapping_reasons(pid: int, pids: set[int], dormant: Container[int] = ()) -> list[Reason]:
     """Return the refusal reasons, as `cantmove` names them, for the mappings of `pid`.  Raises ProcessVanished.
 
-    `pids` holds the PIDs of its process tree.
+    `pids` holds the PIDs of its process tree.  `dormant`: the starts of the mappings that stay at home.
     """
     try:
         lines = maps_lines(pid)
@@ -44,20 +43,22 @@ def mapping_reasons(pid: int, pids: set[int]) -> list[Reason]:
     if not lines:  # it is exiting, and has released its memory
         raise ProcessVanished(pid)
     reasons = []
-    own_memory: set[tuple[str, str]] = set()
+    exclusive = []
     for line in (one for one in lines if not one.is_semaphore):  # see resources/pools/semaphores
         name, shared = line.name, line.is_shared
         if reason := _kind_reason(pid, line):
             reasons.append(reason)
-        elif shared and _moves_if_internal(name, is_written=line.is_writable):
-            own_memory.add((line.device, line.inode))
+        elif shared and line.bounds[0] in dormant:
+            continue
+        elif shared and is_exclusive(line):
+            exclusive.append(line)
         elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
             if name not in ("/dev/zero", "/dev/null"):
                 reasons.append(Why.MAPPED_DEVICE())
         elif shared and name.startswith(("/memfd:", "/dev/zero")):
             reasons.append(Why.SHARED_MEMORY())
-    if own_memory and _mapped_elsewhere(pids, own_memory):
-        reasons.append(Why.SHARED_MEMORY())
+    if outside := shared_outside(pids, exclusive):
+        reasons.append(_naming(outside[max(outside, key=lambda line: len(range(*line.bounds)))]))
     return reasons
 
 
@@ -108,23 +109,6 @@ def _overlaps(line: MapsLine, runs: Sequence[Run]) -> bool:
     return bool(within([(start, end - start)], runs))
 
 
-def _moves_if_internal(name: str, *, is_written: bool) -> bool:
-    """Whether a shared mapping can migrate provided that no process outside the tree maps it too.
-
-    A file that the tree only reads may have other readers (see resources/mappings), unless it moves as a copy.
-    """
-    if name.startswith(("/memfd:", "/dev/zero")):
-        return name.endswith(DELETED)
-    if name.startswith("/dev/shm/"):
-        return is_written or name.endswith(DELETED)
-    return is_written and name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
-
-
-def _mapped_elsewhere(pids: set[int], wanted: set[tuple[str, str]]) -> bool:
-    """Whether a process outside the tree maps one of `wanted`, given as (device, inode) as in /proc/PID/maps."""
-    for name in os.listdir("/proc"):
-        if name.isdigit() and int(name) not in pids:
-            with contextlib.suppress(OSError):  # the process has exited
-                if maps_any_of(int(name), wanted) and is_outside(int(name), pids):
-                    return True
-    return False
+def _naming(label: str) -> Reason:
+    plain = Why.SHARED_MEMORY()
+    return Reason(plain, plain.code, {"name": label}, f"{plain.sentence} ({label})", plain.advice)

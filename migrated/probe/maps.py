@@ -28,6 +28,8 @@ _AS_RESTORED = "/memfd:/dev/zero (deleted)"
 """The name that shared anonymous memory has after CRIU has restored it."""
 _RANGE = re.compile(r"([0-9a-f]+)-([0-9a-f]+) ")
 _SMAPS_LINES = re.compile(r"\n([0-9a-f]+-.*|VmFlags:.*|ProtectionKey:.*)")
+SMAPS = "smaps"
+_SMAPS_ENTRY = re.compile(rb"^(?=[0-9a-f]+-)", re.MULTILINE)
 _PROTECTION_BITS = {"r": 1, "w": 2, "x": 4}
 
 
@@ -89,6 +91,11 @@ class MapsLine(NamedTuple):
         return self.permissions[3] == "s"
 
     @property
+    def protection(self) -> int:
+        """The PROT_ bits."""
+        return sum(bit for letter, bit in _PROTECTION_BITS.items() if letter in self.permissions)
+
+    @property
     def is_writable(self) -> bool:
         """Whether it has PROT_WRITE."""
         return self.permissions[1] == "w"
@@ -113,10 +120,21 @@ def maps_lines(pid: int, containing: str = "") -> list[MapsLine]:
     return [_maps_line(line) for line in read_lines(f"/proc/{pid}/maps") if containing in line]
 
 
-def maps_any_of(pid: int, files: Iterable[tuple[str, str]]) -> bool:
-    """Whether the process maps one of `files`: (device, inode) as in MapsLine.  Parses no line.  Raises OSError."""
+def mapped_among(pid: int, files: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
+    """Those of `files` that the process maps: (device, inode) as in MapsLine.  Parses no line.  Raises OSError."""
     content = read_proc(pid, "maps")
-    return any(f" {device} {inode} ".encode() in content for device, inode in files)
+    return {(device, inode) for device, inode in files if f" {device} {inode} ".encode() in content}
+
+
+def maps_any_of(pid: int, files: Iterable[tuple[str, str]]) -> bool:
+    """Whether the process maps one of `files`; see `mapped_among`."""
+    return bool(mapped_among(pid, files))
+
+
+def smaps_without(pid: int, starts: Container[int]) -> bytes:
+    """The contents of /proc/PID/smaps without the mappings that start at these addresses.  Raises OSError."""
+    entries = filter(None, _SMAPS_ENTRY.split(read_proc(pid, SMAPS)))
+    return b"".join(entry for entry in entries if int(entry[: entry.index(b"-")], 16) not in starts)
 
 
 def _maps_line(line: str) -> MapsLine:

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from migrated.core.dormant_memory import DormantMapping
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessStatus
 from omprotocol.reason import Reason
@@ -19,6 +20,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     `zombies`: descendants that have ended and have not been reaped yet.  `dormant`: the numbers of the descriptors
     that stay at home unused, and that `descriptors` omits for the whole tree (see survey/dormant.py).
+    `dormant_memory`: the tree's shared mappings that stay at home (see survey/dormant_memory.py).
     """
 
     facts: ProcessStatus
@@ -27,6 +29,12 @@ class Survey(msgspec.Struct, frozen=True):
     members: list[Survey] = []
     zombies: list[int] = []
     dormant: frozenset[int] = frozenset()
+    dormant_memory: tuple[DormantMapping, ...] = ()
+
+    @property
+    def dormant_files(self) -> set[tuple[int, int]]:
+        """The device and inode of each file of `dormant_memory`."""
+        return {one.memory.file for one in self.dormant_memory}
 
     @property
     def all_processes(self) -> list[Survey]:

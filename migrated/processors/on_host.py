@@ -1,4 +1,4 @@
-"""The tracing of a guest whose processes have run on processors of another kind than this host's.
+"""The tracing of a guest that has run on processors of another kind than this host's, or has dormant memory.
 
 A thread that a process of the tree wants to trace is given up to it.  If the recall for an argument such as
 -march=native fails, the process is killed.  An @FILE argument may hide such an argument, so it causes a recall too,
@@ -36,11 +36,20 @@ AskHome = Callable[[int, Cause, str, Callable[[int], None]], None]
 
 
 class GuestTracing(TracerOwner):
-    """The tree in `jail`.  `is_at_home`: it is a local guest."""
+    """The tree in `jail`.  `memory_at_home`: see `Arrival`.  `is_foreign`: this processor may not be like home's."""
 
-    def __init__(self, jail: TreeJail, ask_home: AskHome, *, is_at_home: bool, is_placed: bool) -> None:
+    def __init__(
+        self,
+        jail: TreeJail,
+        ask_home: AskHome,
+        memory_at_home: Callable[[int, int], str] | None,
+        *,
+        is_foreign: bool,
+        is_placed: bool,
+    ) -> None:
         self._jail, self._ask_home = jail, ask_home
-        self._is_at_home, self._is_placed = is_at_home, is_placed
+        self._memory_at_home = memory_at_home
+        self._is_foreign, self._is_placed = is_foreign, is_placed
         self._tracer = sigill_tracer()
         self._declined: set[tuple[int, int]] = set()
 
@@ -70,13 +79,18 @@ class GuestTracing(TracerOwner):
         self._declined.remove((tid, address))
         return False
 
+    def waits_for_memory(self, tid: int, address: int) -> bool:
+        if label := self._memory_at_home and self._memory_at_home(tid, address):
+            self._ask_home(tid, Cause.SHARED_MEMORY, label, lambda _error: None)
+        return bool(label)
+
     def started_program(self, pid: int) -> None:
         try:
             argument = native_argument(Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
         except OSError:
             raise ProcessGone(pid) from None
         is_file = argument.startswith("@")  # a placed compiler passes its own such files to its children
-        if argument and not self._is_at_home and not (is_file and self._is_placed):
+        if argument and self._is_foreign and not (is_file and self._is_placed):
             self._tracer.hold(pid)
             cause, name = (Cause.PRECAUTION, f"read arguments from {argument}") if is_file else (Cause.NATIVE, argument)
             self._ask_home(pid, cause, name, partial(self._not_recalled, pid))

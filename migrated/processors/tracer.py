@@ -1,8 +1,10 @@
-"""Traces running threads in order to catch SIGILL before they see it, and passes everything else on.
+"""Traces running threads in order to catch SIGILL and SIGBUS before they see them, and passes everything else on.
 
 A missing instruction faults before it has any effect, so the thread can repeat it on another node.  A thread has only
 one tracer, and must not run without this one.  So a `Tracee` of this process *borrows* the thread instead of attaching.
 The tracer is the thread of the event loop.  See docs/dev/processors.md.
+
+An access to a placeholder of dormant memory is treated in the same way.
 
 `ud2` is meant to fault, so its SIGILL is delivered.  While a thread waits for its move, it repeats the instruction five
 times a second, and so still takes other signals.  The kernel sends a traced thread even the signals that it ignores; a
@@ -28,13 +30,14 @@ from typing import Final, TypeVar
 from migrated.core.errors import ProcessGone
 from migrated.core.watched_threads import GROUP_STOPPED, WATCHED
 from migrated.core.x86 import WORD, Registers
+from migrated.images.processes import signal_number
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.status import state_of
 from migrated.ptrace.child_events import on_child_event
 from migrated.ptrace.freezer import is_freezing
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.short_transfers import may_be_disturbed, repair_threads
-from migrated.ptrace.tracee import WAIT_ALL, PatientTracee, is_missing_instruction, lend_threads, ptrace_request
+from migrated.ptrace.tracee import WAIT_ALL, PatientTracee, is_repeatable_fault, lend_threads, ptrace_request
 
 _log = logging.getLogger(__name__)
 _PEEKTEXT, _CONT, _GETREGS, _DETACH = 1, 7, 12, 17
@@ -47,6 +50,8 @@ _IGNORED_BY_DEFAULT: Final = sum(
     1 << signo - 1 for signo in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH)
 )
 _FAULTS: Final = (signal.SIGSEGV, signal.SIGBUS)  # frequent with some garbage collectors
+_CAUGHT: Final = (signal.SIGILL, signal.SIGBUS)
+_FAULT_ADDRESS: Final = slice(16, 24)  # si_addr
 _RETRY_S: Final = 0.2
 """How often a waiting thread repeats its instruction.  It takes its signals in between."""
 _Result = TypeVar("_Result")
@@ -57,6 +62,10 @@ class TracerOwner:
 
     def should_wait(self, tid: int, address: int) -> bool:
         """The instruction at `address` has faulted.  False delivers the SIGILL.  Raises ProcessGone."""
+        return False
+
+    def waits_for_memory(self, tid: int, address: int) -> bool:
+        """Like `should_wait`, for the SIGBUS of an access to `address`."""
         return False
 
     def began(self, tid: int) -> None:
@@ -196,7 +205,7 @@ class SigillTracer:
             self._note_event(tid, thread, event)
             if tid in self._threads and not thread.is_held:
                 self._continue(tid, thread, repairs=event == _EVENT_STOP and not was_returned)
-        elif signo == signal.SIGILL and self._should_wait(tid, thread):
+        elif signo in _CAUGHT and self._should_wait(tid, thread):
             self._loop.call_later(_RETRY_S, self._retry, tid, thread)
         elif signo not in _FAULTS and _is_ignored(tid, signo):
             self._continue(tid, thread, repairs=True)
@@ -211,8 +220,10 @@ class SigillTracer:
             thread.owner.started_program(tid)
 
     def _should_wait(self, tid: int, thread: _Thread) -> bool:
-        if not is_missing_instruction(_arriving(tid)):
+        if not is_repeatable_fault(siginfo := _arriving(tid)):
             return False
+        if signal_number(siginfo) == signal.SIGBUS:
+            return thread.owner.waits_for_memory(tid, int.from_bytes(siginfo[_FAULT_ADDRESS], "little"))
         address = _registers(tid).rip
         with contextlib.suppress(OSError):  # the instruction is at the very end of a mapping
             if ptrace_request(_PEEKTEXT, tid, address) & 0xFFFF in _MEANT_TO_FAULT:
@@ -283,7 +294,7 @@ class SigillTracer:
         if event:
             self._note_event(tid, thread, event)
             return 0
-        return 0 if signo == signal.SIGILL and is_missing_instruction(_arriving(tid)) else signo
+        return 0 if signo in _CAUGHT and is_repeatable_fault(_arriving(tid)) else signo
 
     def give_back(self, tid: int, signo: int) -> int:
         if (thread := self._threads.get(tid)) is None:

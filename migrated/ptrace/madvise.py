@@ -16,7 +16,7 @@ from migrated.core.x86 import Call
 from migrated.probe.maps import read_flagged, read_locked
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
-_ADVICE: Final = {
+ADVICE: Final = {
     "dc": (10, 11),
     "hg": (14, None),
     "nh": (15, None),
@@ -30,7 +30,7 @@ _ADVICE: Final = {
 _MAPPED_WITH: Final = {"gd": 0x100, "nr": 0x4000}
 """MAP_GROWSDOWN, MAP_NORESERVE."""
 _OPEN_FOR_WRITING: Final = "sh"
-_FLAGS: Final = {*_ADVICE, *_MAPPED_WITH, _OPEN_FOR_WRITING}
+_FLAGS: Final = {*ADVICE, *_MAPPED_WITH, _OPEN_FOR_WRITING}
 _BARRIERS: Final = (8, 32, 128)
 """The private expedited membarrier commands. The command that registers for each has twice its value."""
 _PR_SET_THP_DISABLE, _PR_GET_THP_DISABLE = 41, 42
@@ -73,10 +73,10 @@ def read_memory_settings(main: Tracee) -> MemorySettings:
 
 def restore_memory_settings(main: Tracee, wishes: MemorySettings) -> None:
     """Apply the body's memory settings to the original, which already has its mappings. Raises ProcessGone."""
-    present, wanted = set(read_flagged(main.tid, _ADVICE)), {one for one in wishes.advised if one[0] in _ADVICE}
-    advice = [(start, end - start, _ADVICE[flag][1]) for flag, start, end in present - wanted]
+    present, wanted = set(read_flagged(main.tid, ADVICE)), {one for one in wishes.advised if one[0] in ADVICE}
+    advice = [(start, end - start, ADVICE[flag][1]) for flag, start, end in present - wanted]
     touched = {flag for flag, _, _ in present - wanted}
-    advice += [(s, e - s, _ADVICE[flag][0]) for flag, s, e in wanted if flag in touched or (flag, s, e) not in present]
+    advice += [(s, e - s, ADVICE[flag][0]) for flag, s, e in wanted if flag in touched or (flag, s, e) not in present]
     for start, length, how in advice:
         if how is not None:
             _try_call(main, Call.MADVISE, start, length, how)

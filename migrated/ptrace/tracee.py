@@ -46,6 +46,7 @@ _CLONES = {(_X86_64, abi | number) for abi in (0, _X32) for number in (56, 57, 5
 _O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
 _EVENT_CLONE, _EVENT_STOP = 3, 128
 _SYSEMU = 31
+_BUS_ADRERR = 2
 _ILL_ILLOPN = 2
 _NT_PRFPREG, _NT_X86_XSTATE = 2, 0x202
 _XSTATE_BYTES_MAX = 65536
@@ -123,9 +124,9 @@ def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
     return _lender.run(partial(ptrace_request, request, tid, address, data))
 
 
-def is_missing_instruction(siginfo: bytes) -> bool:
-    """Whether this signal is the processor's, for an instruction that it does not know."""
-    return struct.unpack_from("=i4xi", siginfo) == (signal.SIGILL, _ILL_ILLOPN)
+def is_repeatable_fault(siginfo: bytes) -> bool:
+    """Whether this signal is the processor's, for an unknown instruction or for a page beyond the end of a file."""
+    return struct.unpack_from("=i4xi", siginfo) in ((signal.SIGILL, _ILL_ILLOPN), (signal.SIGBUS, _BUS_ADRERR))
 
 
 def raw_syscall(number: int, *arguments: int) -> int:
@@ -222,7 +223,7 @@ class Tracee:
             status = self._wait(deadline)
             lender = _lender if _lender is not None and _lender.has(self.tid) else None
             if status >> 16 == _EVENT_STOP and lender is not None and self._has_pending_fault():
-                _ptrace(_CONT, self.tid)  # to the stop for its SIGILL, which must not stay pending
+                _ptrace(_CONT, self.tid)  # to the stop for its fault, which must not stay pending
             elif status >> 16 == _EVENT_STOP:
                 self.stopped, self.stop_signal = True, _stop_signal(status)
                 return
@@ -234,7 +235,7 @@ class Tracee:
                 _ptrace(_CONT, self.tid, 0, received)
 
     def _has_pending_fault(self) -> bool:
-        return any(map(is_missing_instruction, self.pending(shared=False)))
+        return any(map(is_repeatable_fault, self.pending(shared=False)))
 
     def registers(self) -> Registers:
         """The general registers."""

@@ -36,6 +36,7 @@ from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
 from migrated.resources.interface.check import Check, Tables
 from migrated.survey.dormant import dormant_numbers
+from migrated.survey.dormant_memory import LeftAtHome, dormant_memory
 from omprotocol.reason import Reason
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
@@ -56,8 +57,15 @@ _NAMESPACE_WORDS = {
 def survey(pid: int, *, for_move: bool = False) -> Survey:
     """Survey `pid` and its descendants.  A descendant's reasons are listed only if the root has none.
 
-    `for_move`: deputies will remain, so inherited descriptors can stay behind.  Raises ProcessVanished.
+    `for_move`: deputies will remain, so unused descriptors and memory can stay behind.  Raises ProcessVanished.
     """
+    found = _survey(pid, LeftAtHome(), for_move=for_move)
+    if for_move and Why.SHARED_MEMORY.is_among(found.reasons) and (left := dormant_memory(found)) is not None:
+        return _survey(pid, left, for_move=True)
+    return found
+
+
+def _survey(pid: int, left: LeftAtHome, *, for_move: bool) -> Survey:
     facts = read_facts(pid)
     if facts.kernel_thread:
         return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
@@ -74,11 +82,12 @@ def survey(pid: int, *, for_move: bool = False) -> Survey:
     for check in checks:
         tables = check.classify(tables)
     dormant = dormant_numbers(facts, tables, partial(_one_descriptor, pid, checks=checks)) if for_move else frozenset()
+    dormant |= left.descriptors
     tables = {holder: [entry for entry in table if entry.fd not in dormant] for holder, table in tables.items()}
-    found = [Survey(facts=facts, descriptors=tables[pid], reasons=_own_reasons(facts, tables, checks))]
+    found = [Survey(facts, tables[pid], _own_reasons(facts, tables, checks, left), dormant_memory=left.mappings)]
     for member in members:
         with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
-            reasons = _own_reasons(member, tables, checks)
+            reasons = _own_reasons(member, tables, checks, left)
             found.append(Survey(facts=member, descriptors=tables[member.pid], reasons=reasons))
     reasons = [*found[0].reasons, *tree_reasons(facts, members)]
     refused = next((one for one in found[1:] if one.reasons), None)
@@ -96,6 +105,7 @@ def survey(pid: int, *, for_move: bool = False) -> Survey:
         members=found[1:],
         zombies=zombies,
         dormant=dormant,
+        dormant_memory=left.mappings,
     )
 
 
@@ -117,7 +127,7 @@ def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
     return living, ended
 
 
-def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> list[Reason]:
+def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check], left: LeftAtHome) -> list[Reason]:
     if facts.state in "ZX":
         return [_MAIN_THREAD_ENDED]
     descriptors = tables[facts.pid]
@@ -127,7 +137,7 @@ def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> l
         *sharing_reasons(facts),
         *_namespace_reasons(facts.pid),
         *_execution_reasons(facts.pid),
-        *mapping_reasons(facts.pid, set(tables)),
+        *mapping_reasons(facts.pid, set(tables), {one.start for one in left.mappings if one.pid == facts.pid}),
         *(reason for check in checks for reason in check.process_reasons(facts, descriptors)),
         *_descriptor_reasons(facts, descriptors, checks),
     ]

@@ -10,6 +10,7 @@ from typing import Final
 
 from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, NOT_NEEDED, PASSING, NotMoved
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
+from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from omdiscd.migration.recalls import SENT_HOME
 from omprotocol.reason import HOME_HAD_ROOM, Reason, as_reason
@@ -18,11 +19,18 @@ CHANGE_PROGRAM: Final = "Only a change to the program would let it run elsewhere
 UNEXPLAINED: Final = "No remedy is known. While such a run lasts, mosctl explain PID says more."
 _OWN_COPY: Final = "Give each run its own copy of that file."
 _AFTER_THE_RUNS: Final = "Let each run write a file of its own, without locks, and merge them afterwards."
+_UNSHARED: Final = (
+    "Turn the tool's shared memory off, if it has such a setting. In your own code, let workers inherit their input "
+    "as ordinary data, and return results through the pool or a pipe. Python's Value and Array also work away, under "
+    "mosrun --wide and without get_obj()."
+)
 _UPGRADE: Final = "Ask an administrator to upgrade openMosix on all nodes."
 
 _AFTER_RECALL: Final = {
     Cause.MAPPING: _OWN_COPY,
     Cause.MAPPED: _OWN_COPY,
+    Cause.SHARED_MEMORY: _UNSHARED,
+    Cause.SHARED_VALUES: "Use them less often: count in each worker, and add to the shared value once for each task.",
     Cause.RECORD_LOCK: _AFTER_THE_RUNS,
     Cause.IO_URING: "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring.",
     Cause.COMMAND: "Run that command before the job, and pass its result on.",
@@ -72,6 +80,7 @@ def with_advice(why: str) -> Reason:
     if _PROCESS_FILE.fullmatch(name):  # a PID says nothing once the command has ended
         text, name = text.replace(name, _INSPECTS), _INSPECTS
     by_call = (advice for call, advice in _BY_CALL.items() if name.startswith(call))
-    advice = cause.advice or next(by_call, _BY_CODE.get(cause.code, UNEXPLAINED))
+    own = "" if cause.code == Why.SHARED_MEMORY.code else cause.advice  # a move of the whole tree spreads nothing
+    advice = own or next(by_call, _BY_CODE.get(cause.code, UNEXPLAINED))
     code = HOME_HAD_ROOM if cause.code == NotMoved.OWN_PROCESSOR.code else cause.code
     return Reason(text, code, cause.details, advice=advice)

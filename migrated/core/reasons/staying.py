@@ -111,6 +111,10 @@ class Why(Catalog):
         "Processes that share memory can only move together, and the process tree that has them all cannot move.",
         "monkey",
     )
+    DORMANT_MEMORY_ON_OLD_HOST = (
+        "its shared memory must stay at home, and node {node} runs a release that does not support that",
+        "Upgrade openMosix on node {node}, or choose another node.",
+    )
     KEYED_MEMORY = "it has System V shared memory that other processes can attach by its key", _START_THERE, "monkey"
     MAPPED_DEVICE = "it has the memory of a device mapped", _CLOSE_DEVICE, "mmap_dev"
     NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _CLOSE_DEVICE, "mmap_dev"

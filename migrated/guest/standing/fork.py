@@ -95,7 +95,7 @@ class ForkBodyMaker(BodyMaker):
         arrival.host_pids = {guest.spec.pid: job.body}
         self._numbers.add(self._order.job, job.init_pid)
         if arrival.prepare.is_traced:
-            guest.create_tracing(is_placed=True).attach()
+            guest.create_tracing(arrival, is_placed=True).attach()
 
     async def start(self, arrival: Arrival) -> None:
         self._guest.jail.request(ReleaseBody())

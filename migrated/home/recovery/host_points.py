@@ -43,7 +43,7 @@ class HostPoints:
 
     async def prepare(self) -> None:
         """While the body runs: begin a log, unless the last one can be continued."""
-        if not self._home.worker.shares_semaphores:  # the body has only substitutes for those
+        if not (self._home.worker.shares_semaphores or self._home.tree.dormant_memory):  # the body has neither
             check_mappings(self._home.deputies)
         if self._log is not None:
             return

@@ -1,1 +1,1 @@
-"""Inherited descriptors that stay at home, and cause a recall when they are used."""
+"""Descriptors and shared memory that stay at home, and cause a recall when they are used."""

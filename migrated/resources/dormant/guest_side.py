@@ -1,7 +1,6 @@
 """Recalls a guest before it uses a dormant descriptor, and tells home which ones it has closed.
 
 A seccomp filter cannot be changed, so the calls on a later file with the number of a closed one are intercepted too.
-That is slow, and a signal can make such a call fail with EINTR.  If either matters, the tree is recalled.
 """
 
 from __future__ import annotations
@@ -10,8 +9,6 @@ import asyncio
 import contextlib
 import fcntl
 import itertools
-import math
-import signal
 import struct
 from collections.abc import AsyncIterator, Collection, Iterator
 from typing import Final
@@ -21,27 +18,18 @@ from migrated.core.recall import Cause
 from migrated.core.syscall_rules import HOOK_MARK, HOOK_PAGE_OFFSET, INT, decide, is_intercepted
 from migrated.core.syscall_table import LOCAL_OPTION, POLLS_OPTION, STATS_OPTION, entry_for
 from migrated.core.x86 import PAGE_BYTES, Call
-from migrated.linux.clock import now
 from migrated.linux.procfs import fdinfo_field
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.sockets.sent_descriptors import read_memory, sent_descriptors
 from migrated.resources.dormant.messages import DormantClosed, DormantNumbers
+from migrated.resources.dormant.needless_calls import NeedlessCalls
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 
 _POLLFD: Final = struct.Struct("=i4x")
 _POLLED_MAX: Final = 1 << 20
-_CALLS_MAX, _PERIOD_S = 5000, 10.0
-"""How many calls on reused numbers a tree may make in one period.  They take about a tenth of it."""
-_PRECAUTION_S: Final = 5.0
-"""If the tree is still here so long after the precaution, that has failed, and further calls do not wait for it."""
 _POLL_S: Final = 0.05
-_HARMLESS_SIGNALS: Final = sum(
-    1 << signo - 1
-    for signo in (signal.SIGINT, signal.SIGILL, signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV, 32, 33)
-)
-"""Ctrl-C, which every interpreter catches; faults, which interrupt no call; and glibc's own, which have SA_RESTART."""
 
 
 class GuestDormant(GuestSide):
@@ -56,7 +44,7 @@ class GuestDormant(GuestSide):
         self._closing: set[int] = set()
         """The placeholders that the root may have closed, until home has been told that all processes have."""
         self._is_closing = asyncio.Event()
-        self._calls, self._period_ends_s, self._precaution_ends_s = 0, 0.0, math.inf
+        self._needless = NeedlessCalls()
 
     def at_barrier(self, arrival: Arrival) -> None:
         self._watched = frozenset(arrival.needs.watched_fds)
@@ -111,22 +99,12 @@ class GuestDormant(GuestSide):
             self._note_closing(self._placeholders(call.tid, closed))
         named = () if call.number in uses.INDIRECT else used | closed
         reused = [fd for fd in named if _count_of(call.tid, fd) not in (None, self._mark)]
-        if reused and self._needs_precaution(int(status["SigCgt"], 16)):
+        if reused and self._needless.needs_precaution(status):
             return (
                 Cause.PRECAUTION,
                 f"reuse the number {min(reused)} of an inherited descriptor that had stayed at home",
             )
         return None
-
-    def _needs_precaution(self, caught_signals: int) -> bool:
-        """Count a call on a reused number."""
-        if now() > self._period_ends_s:
-            self._calls, self._period_ends_s = 0, now() + _PERIOD_S
-        self._calls += 1
-        if self._calls <= _CALLS_MAX and not caught_signals & ~_HARMLESS_SIGNALS:
-            return False
-        self._precaution_ends_s = min(self._precaution_ends_s, now() + _PRECAUTION_S)
-        return now() < self._precaution_ends_s
 
     def _placeholders(self, tid: int, numbers: Collection[int]) -> set[int]:
         return {fd for fd in numbers if not self._mark or _count_of(tid, fd) == self._mark}

@@ -54,7 +54,8 @@ class ReturningFiles(ReturnSide):
             state = process.state
             self._users[state.pid] = user, *_ = possible_users(state.pid)
             _compare_roots(state)
-            state.mappings, process.mapped = self._injected.mapped_files(state, None if _is_chrooted(state) else user)
+            state.mappings, found = self._injected.mapped_files(state, None if _is_chrooted(state) else user)
+            process.mapped = found | process.mapped
             for name in process.mapped:  # the very files
                 state.program.versions.pop(name, None)
             if (directory := self._working_directory(state)) is not None:

@@ -1,19 +1,16 @@
-"""Recreates the anonymous memory that the processes of a returning tree share.
-
-The deputies' own memory at the same address is empty, and may be shared between other processes than the bodies' is.
-"""
+"""Recreates the anonymous memory that the processes of a returning tree share.  Deputies have none."""
 
 from __future__ import annotations
 
 import ctypes
 import mmap
 import os
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from migrated.probe.maps import Mapping, read_mappings
+from migrated.probe.maps import Mapping
 from migrated.resources.interface.return_side import ProcessReturn
 
 _MAP_NORESERVE = 0x4000
@@ -29,16 +26,10 @@ class NewSharedMemory:
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         """Have each process map it like a deleted file.  Its contents arrive as pages.  Raises OSError."""
         users: dict[int, list[Mapping]] = defaultdict(list)
-        in_deputies: dict[int, int] = {}
-        for state in (process.state for process in tree):
-            if shared := [one for one in state.mappings if one.is_shared_anonymous]:
-                places = {_place(one): one.inode for one in read_mappings(state.pid) if one.is_shared_anonymous}
-                in_deputies |= {one.inode: places[_place(one)] for one in shared if _place(one) in places}
-                for one in shared:
-                    users[one.inode].append(one)
-        claims = Counter(in_deputies.values())
+        for one in (one for process in tree for one in process.state.mappings if one.is_shared_anonymous):
+            users[one.inode].append(one)
         for inode, mappings in users.items():
-            if len(mappings) > 1 or claims[in_deputies.get(inode, 0)] > 1:
+            if len(mappings) > 1:
                 self._fds[inode] = _create(max(one.offset + one.end - one.start for one in mappings))
         for process in tree:
             for at, one in enumerate(process.state.mappings):
@@ -50,10 +41,6 @@ class NewSharedMemory:
         """Close the shim's descriptors."""
         while self._fds:
             os.close(self._fds.popitem()[1])
-
-
-def _place(mapping: Mapping) -> tuple[int, int, int]:
-    return mapping.start, mapping.end, mapping.offset
 
 
 def _create(size_bytes: int) -> int:

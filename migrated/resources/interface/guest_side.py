@@ -89,6 +89,8 @@ class Arrival:
     """From `at_barrier` on: PID in the jail -> PID on this machine."""
     streamed_bytes: int = 0
     """What the last pass of the page stream has carried."""
+    memory_at_home: Callable[[int, int], str] | None = None
+    """For a constructor to set: names what a thread has at an address, if a fault there needs a recall; else ""."""
     profile: ProgramProfile = UNKNOWN
     """What is known about the body because of the jail that it is in."""
 

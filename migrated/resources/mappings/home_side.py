@@ -83,7 +83,8 @@ class HomeMappings(HomeSide):
         if source is not None:
             return
         pids = set(self.home.pids) | {one.facts.pid for one in self.home.tree.all_processes}
-        if name := await asyncio.to_thread(lambda: written_outside(data_files(pids), pids)):
+        dormant = self.home.tree.dormant_files
+        if name := await asyncio.to_thread(lambda: written_outside(data_files(pids, dormant), pids)):
             raise CannotMove(self.home.pid, [Why.MAPPED_BY_OTHER(path=name)])
 
     @contextlib.contextmanager

@@ -20,8 +20,11 @@ from omprotocol.reason import Reason
 
 class MappingsCheck(Check):
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
-        """Semaphores are left to their own kind, which can keep them at home."""
-        mapped = {file: one for file, one in mapped_files(self.pids).items() if not one.is_semaphore}
+        """Semaphores and dormant memory are left to their own kinds, which keep them at home."""
+        dormant = tree[0].dormant_files
+        mapped = {
+            file: one for file, one in mapped_files(self.pids).items() if not (one.is_semaphore or file in dormant)
+        }
         if any(has_other_user(file, self.pids, only_writers=not one.is_writable) for file, one in mapped.items()):
             return [Why.SHARED_MEMORY()]
         if any(is_below_mfs(tree[0].facts.pid, device) for device, _ in mapped):

@@ -16,13 +16,13 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.probe.file_users import FileKey, descends_from, is_data_file, mapped_files, open_files
 
 
-def data_files(pids: Iterable[int]) -> dict[FileKey, str]:
+def data_files(pids: Iterable[int], skipped: Collection[FileKey] = ()) -> dict[FileKey, str]:
     """The files that these processes have open for reading, other than libraries and installed ones, with names."""
     found = {}
     for file, link in (item for pid in pids for item in open_files(pid).items()):
         with contextlib.suppress(OSError):  # closed meanwhile
             name = os.fsencode(os.readlink(link)).decode(errors="replace")
-            if is_data_file(name, stat_cached(link)) and os.lstat(link).st_mode & stat.S_IRUSR:
+            if file not in skipped and is_data_file(name, stat_cached(link)) and os.lstat(link).st_mode & stat.S_IRUSR:
                 found[file] = name
     return found
 

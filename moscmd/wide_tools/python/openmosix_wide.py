@@ -249,29 +249,33 @@ def _adapt_local_cluster(module: ModuleType) -> None:
         _wrap(module.LocalCluster, "__init__", start)
 
 
-_QUEUES = "openmosix_queues"
+def _adapting_with(name: str) -> Callable[[ModuleType], None]:
+    """These adapters rely on private names of multiprocessing, so they are used only with releases that have them."""
+
+    def adapt(module: ModuleType) -> None:
+        if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 16):
+            adapter = sys.modules.get(name) or _load_adapter(name)  # all kinds of queue share one log of tasks
+            adapter.adapt(module)
+
+    return adapt
 
 
-def _adapt_queues(module: ModuleType) -> None:
-    """The adapter relies on private names of multiprocessing, so it is used only with releases that have them."""
-    if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 16):
-        adapter = sys.modules.get(_QUEUES) or _load_queues()  # all kinds of queue share one log of tasks
-        adapter.adapt(module)
-
-
-def _load_queues() -> ModuleType:
+def _load_adapter(name: str) -> ModuleType:
     from importlib.util import module_from_spec, spec_from_file_location
 
-    spec: Any = spec_from_file_location(_QUEUES, f"{os.path.dirname(__file__)}/{_QUEUES}.py")
+    spec: Any = spec_from_file_location(name, f"{os.path.dirname(__file__)}/{name}.py")
     adapter = module_from_spec(spec)
-    exec(_without_file(spec.loader.get_code(_QUEUES), _QUEUES), vars(adapter))
-    return sys.modules.setdefault(_QUEUES, adapter)
+    exec(_without_file(spec.loader.get_code(name), name), vars(adapter))
+    return sys.modules.setdefault(name, adapter)
 
 
+_adapt_queues, _adapt_values = _adapting_with("openmosix_queues"), _adapting_with("openmosix_values")
 _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "joblib._parallel_backends": _adapt_joblib,
     "multiprocessing.queues": _adapt_queues,
     "multiprocess.queues": _adapt_queues,
+    "multiprocessing.sharedctypes": _adapt_values,
+    "multiprocess.sharedctypes": _adapt_values,
     "loky.backend.queues": _adapt_queues,
     "joblib.externals.loky.backend.queues": _adapt_queues,
     "distributed.deploy.local": _adapt_local_cluster,

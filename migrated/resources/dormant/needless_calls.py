@@ -1,0 +1,40 @@
+"""The calls that are intercepted for something dormant, and turn out not to use it.
+
+They are slow, and a signal can make them fail with EINTR.  If either matters, the tree is recalled as a precaution.
+"""
+
+from __future__ import annotations
+
+import math
+import signal
+from collections.abc import Mapping
+from typing import Final
+
+from migrated.linux.clock import now
+
+_CALLS_MAX, _PERIOD_S = 5000, 10.0
+"""How many such calls a tree may make in one period.  They take about a tenth of it."""
+_PRECAUTION_S: Final = 5.0
+"""If the tree is still here so long after the precaution, that has failed, and further calls do not wait for it."""
+_HARMLESS_SIGNALS: Final = sum(
+    1 << signo - 1
+    for signo in (signal.SIGINT, signal.SIGILL, signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV, 32, 33)
+)
+"""Ctrl-C, which every interpreter catches; faults, which interrupt no call; and glibc's own, which have SA_RESTART."""
+
+
+class NeedlessCalls:
+    """Counts them for one guest."""
+
+    def __init__(self) -> None:
+        self._calls, self._period_ends_s, self._precaution_ends_s = 0, 0.0, math.inf
+
+    def needs_precaution(self, status: Mapping[str, str]) -> bool:
+        """Count a call of the thread that has these fields in /proc/TID/status."""
+        if now() > self._period_ends_s:
+            self._calls, self._period_ends_s = 0, now() + _PERIOD_S
+        self._calls += 1
+        if self._calls <= _CALLS_MAX and not int(status["SigCgt"], 16) & ~_HARMLESS_SIGNALS:
+            return False
+        self._precaution_ends_s = min(self._precaution_ends_s, now() + _PRECAUTION_S)
+        return now() < self._precaution_ends_s

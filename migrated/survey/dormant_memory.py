@@ -1,0 +1,85 @@
+"""Chooses the dormant memory of a tree: what it shares with other processes, and has not touched.
+
+resources/dormant/ leaves that memory at home.  The choice only predicts that a move pays: any access away is caught.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.descriptor_uses import WATCHED_MAX
+from migrated.core.dormant_memory import DormantMapping, DormantMemory
+from migrated.core.memory_uses import RANGES_MAX
+from migrated.core.page_runs import union
+from migrated.deputy.file_locks import read_file_locks
+from migrated.linux.cached_stat import stat_cached
+from migrated.probe.file_users import FileKey, is_below_mfs
+from migrated.probe.maps import MapsLine, maps_lines
+from migrated.probe.shared_memory import has_touched, is_exclusive, shared_outside
+from migrated.probe.tree import Survey
+from migrated.ptrace.fd_state import is_same_open_file
+
+_HAS_VALUES: Final = stat.S_ISVTX
+"""The mode bit by which moscmd/wide_tools/python/openmosix_values.py marks a deleted file."""
+_BYTES_MAX: Final = 64 << 30
+"""Each 4 GiB take a range in the jail's filter."""
+
+
+class LeftAtHome(NamedTuple):
+    """Dormant mappings, and the descriptors of their files, which must stay with them."""
+
+    mappings: tuple[DormantMapping, ...] = ()
+    descriptors: frozenset[int] = frozenset()
+
+
+def dormant_memory(tree: Survey) -> LeftAtHome | None:
+    """All that the tree shares with other processes, if all of it can be dormant."""
+    try:
+        mappings = _untouched_mappings([one.facts.pid for one in tree.all_processes])
+    except OSError:  # a process has ended, or has changed its mappings
+        return None
+    if not mappings or len(union((one.start, one.end - one.start) for one in mappings)) > RANGES_MAX:
+        return None
+    descriptors = _descriptors_of({one.memory.file for one in mappings}, tree)
+    return None if descriptors is None else LeftAtHome(tuple(mappings), descriptors)
+
+
+def _untouched_mappings(pids: Collection[int]) -> list[DormantMapping]:
+    lines = [(pid, line) for pid in pids for line in maps_lines(pid)]
+    outside = shared_outside(pids, [line for _, line in lines if is_exclusive(line)])
+    if sum(end - start for start, end in (line.bounds for line in outside)) > _BYTES_MAX:
+        return []
+    labels = {(line.device, line.inode): label for line, label in outside.items()}
+    found = []
+    for pid, line in lines:
+        if label := labels.get((line.device, line.inode)):
+            memory = _memory_of(pid, line, label)
+            is_in_use = not line.is_shared or (not memory.has_values and has_touched(pid, line))
+            if is_in_use or is_below_mfs(pid, memory.file[0]):
+                return []
+            found.append(DormantMapping(pid, *line.bounds, int(line.offset, 16), line.protection, memory))
+    return found
+
+
+def _memory_of(pid: int, line: MapsLine, label: str) -> DormantMemory:
+    status = stat_cached(link := f"/proc/{pid}/map_files/{line.map_file}")
+    is_writable = bool(os.lstat(link).st_mode & stat.S_IWUSR)
+    has_values = is_writable and line.name.endswith(DELETED) and bool(status.st_mode & _HAS_VALUES)
+    return DormantMemory((status.st_dev, status.st_ino), is_writable, label, has_values)
+
+
+def _descriptors_of(files: Collection[FileKey], tree: Survey) -> frozenset[int] | None:
+    """None if they cannot be dormant; see survey/dormant.py."""
+    root, processes = tree.facts.pid, tree.all_processes
+    numbers = frozenset(
+        entry.fd for one in processes for entry in one.descriptors if (entry.device, entry.inode) in files
+    )
+    for pid in (one.facts.pid for one in processes):
+        is_locked = any(lock.fd in numbers for lock in read_file_locks(pid))
+        if is_locked or not all(fd > 2 and is_same_open_file((root, fd), (pid, fd)) for fd in numbers):
+            return None
+    return numbers if len(numbers | tree.dormant) <= WATCHED_MAX else None
