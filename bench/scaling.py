@@ -44,6 +44,9 @@ CORE_QUOTA_PERCENT = 90
 LEAST_QUOTA_PERCENT = 20
 """A smaller node stands still for so long that the benchmark measures its quota, not the tool."""
 _PEERS = (peers.DISTCC, peers.ICECREAM)
+_ORDINARY_JAIL = "ordinary-jail"
+"""A further peer: openMosix itself, with options that keep GCC out of the compiler jail and cancel each other."""
+_NO_EFFECT = "-fbranch-probabilities -fno-branch-probabilities"
 _SETTLE_S = BELIEVED_S + 2.0
 """The time in which the daemons learn of the quotas and loads of all nodes."""
 
@@ -109,11 +112,12 @@ def _build_beside(peer: str, setup: Scaled, seed: int, options: argparse.Namespa
 def _serving(tool: str, cluster: Cluster, config: str) -> Iterator[str]:
     """Run the tool's servers.  Yields the make command that uses them, with the -j that the tool recommends."""
     home, *hosts = cluster.nodes.values()
-    if tool == OURS:
+    if tool in (OURS, _ORDINARY_JAIL):
         with rig.daemons(cluster, config):
             for node in (home, *hosts):  # what each daemon does a minute after its start
                 node.run(digests_ahead.command_line(Paths().run_dir))
-            yield f"make -j{rig.shell(home, 'mosctl nproc build').strip()}"
+            compilers = "" if tool == OURS else f" CC='gcc {_NO_EFFECT}' CXX='g++ {_NO_EFFECT}'"
+            yield f"make -j{rig.shell(home, 'mosctl nproc build').strip()}{compilers}"
     elif tool == peers.DISTCC:
         peers.start_distcc(home, hosts)
         yield peers.with_distcc("make", len(cluster.nodes))
@@ -161,7 +165,12 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench.scaling", description=__doc__.splitlines()[0])
     parser.add_argument("--nodes", type=_counts, default=[2, 4, 8], metavar="N,...", help="default: 2,4,8")
     parser.add_argument("--projects", type=partial(_some_of, PROJECTS), default=list(PROJECTS), help="default: c,c++")
-    parser.add_argument("--peers", type=partial(_some_of, _PEERS), default=list(_PEERS), help="default: both")
+    parser.add_argument(
+        "--peers",
+        type=partial(_some_of, (*_PEERS, _ORDINARY_JAIL)),
+        default=list(_PEERS),
+        help=f"default: {','.join(_PEERS)}; also {_ORDINARY_JAIL}",
+    )
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seed", type=int, default=1, help="for the order of the files in the first round")
     parser.add_argument("--copies", type=int, default=0, help="of the sources (default: by the number of nodes)")
@@ -186,7 +195,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(str(error))
     if not options.load:
         packages = [PROJECTS[name].packages for name in options.projects] + [
-            peers.PACKAGES[one] for one in options.peers
+            peers.PACKAGES.get(one, ()) for one in options.peers
         ]
         rig.require(parser, itertools.chain(["make"], *packages))
         if quota_of(max(options.nodes), len(os.sched_getaffinity(0)))[0] < LEAST_QUOTA_PERCENT:

@@ -16,15 +16,16 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 JOBS = 4
 STEP_S = 0.25
 _BLOCK_BYTES = 12_500_000
 _FORK = multiprocessing.get_context("fork")
 _SELF = shlex.join([sys.executable, __file__])
-_tables: list[MutableMapping[int, int]] = []
+_shared: list[Any] = []
 
 
 def _compute(part: float = 1.0) -> int:
@@ -88,7 +89,7 @@ def _sum_of(command: str) -> int:
 
 
 def _record(step: int) -> None:
-    _tables[0][step] = _compute()
+    _shared[0][step] = _compute()
 
 
 def _pool_plain(steps: int) -> int:
@@ -99,9 +100,39 @@ def _pool_plain(steps: int) -> int:
 def _pool_manager(steps: int) -> int:
     with _FORK.Manager() as manager:
         table = manager.dict()
-        with _FORK.Pool(JOBS, _tables.append, [table]) as pool:
+        with _FORK.Pool(JOBS, _shared.append, [table]) as pool:
             pool.map(_record, range(steps), 1)
         return len(table)
+
+
+def _pool_unused_page(steps: int) -> int:
+    _FORK.RawValue("i")  # Python keeps its page mapped
+    return _pool_plain(steps)
+
+
+def _count(_: int) -> None:
+    with _shared[0].get_lock():
+        _shared[0].value += 1
+    _compute()
+
+
+def _pool_counter(steps: int) -> int:
+    counter = _FORK.Value("i")
+    with _FORK.Pool(JOBS, _shared.append, [counter]) as pool:
+        pool.map(_count, range(steps), 1)
+    return int(counter.value)
+
+
+def _mark(step: int) -> None:
+    _shared[0].get_obj()[step] = _compute()
+
+
+def _pool_shared_buffer(steps: int) -> int:
+    """The workers seem able to leave, but use the memory directly."""
+    results = _FORK.Array("b", steps)
+    with _FORK.Pool(JOBS, _shared.append, [results]) as pool:
+        pool.map(_mark, range(steps), 1)
+    return sum(results[:])
 
 
 _JOBS: dict[str, Callable[[int], int]] = {
@@ -113,7 +144,13 @@ _JOBS: dict[str, Callable[[int], int]] = {
     "brief-children": _brief_children,
     "pipeline": lambda steps: _sum_of(f"{_SELF} produce {steps} | {_SELF} consume {steps}"),
 }
-_POOLS = {"pool-plain": _pool_plain, "pool-manager": _pool_manager}
+_POOLS = {
+    "pool-plain": _pool_plain,
+    "pool-manager": _pool_manager,
+    "pool-unused-page": _pool_unused_page,
+    "pool-counter": _pool_counter,
+    "pool-shared-buffer": _pool_shared_buffer,
+}
 SHAPES = [*(f"jobs-{name}" for name in _JOBS), *_POOLS]
 
 

@@ -59,6 +59,7 @@ from omdiscd.migration.service import Migration
 from omdiscd.placement.service import PlacementService
 from omdiscd.power.service import KeepAwake
 from omdiscd.services.administration import Administration
+from omdiscd.services.cache_upkeep import CacheUpkeep
 from omdiscd.services.cluster_files import ClusterFiles
 from omdiscd.services.cluster_verbs import ClusterVerbs
 from omdiscd.services.kept_digests import KeptDigests
@@ -167,7 +168,7 @@ class Daemon:
         balancing.announce_by(self.membership.gossip_to)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
         self.services += [balancing, moves, files, accounting := Accounting(self.node, migration)]
-        self.services.append(KeptDigests(paths))
+        self.services += [KeptDigests(paths), CacheUpkeep(self.node)]
         accounting.on_loss(recorder.note_loss)
         self.services.append(placement := PlacementService(self.node, administration, migration, balancing, form))
         placement.on_start(recorder.note_start)

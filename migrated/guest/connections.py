@@ -29,7 +29,9 @@ from migrated.linux.poll import readable, until_readable
 from migrated.linux.resumable_stream import ResumableStream, Stream, StreamLost
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
+from migrated.mfs.client.cached_reads import CachedReads
 from migrated.mfs.client.connection import ProxyEndReason
+from migrated.mfs.client.file_cache import FileCache
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
@@ -44,6 +46,7 @@ from migrated.wire.messages import Hello
 from migrated.wire.screened_listener import ADMIT_S, BACKLOG, RECHECK_S, ScreenedListener, screened
 from migrated.wire.tls_streams import answer, notice_outages, pauses, tune
 from omprotocol.errors import MosixError, PeerUnreachable
+from omprotocol.paths import Paths
 from omprotocol.peer import call
 from omprotocol.timeouts import scaled
 from omprotocol.whereabouts import Whereabouts, locate
@@ -196,9 +199,20 @@ def _run_fuse_proxy(
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
     listener.admit_in_background()
-    copies = HostCopies(DigestTable(Path(spec.run_dir)))
+    paths = Paths(run_dir=Path(spec.run_dir), state_dir=Path(spec.state_dir))
+    copies = HostCopies(DigestTable(paths.run_dir))
+    cached = CachedReads(FileCache(paths, f"{spec.home_id or spec.home} {spec.uid}"))
     end = run_proxy(
-        fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies, jobs=jobs, held=held, roots=roots
+        fuse_fd,
+        stream,
+        mounted,
+        stall_s=spec.silence_s,
+        order=order,
+        copies=copies,
+        jobs=jobs,
+        held=held,
+        roots=roots,
+        cached=cached,
     )
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,

@@ -99,9 +99,11 @@ class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     `identical` lists the directories, besides /usr, whose large files a guest reads from its host if they are equal.
     `mount_point` is a symbolic link to the mount, unless `plain_mount` is set.
+    `cache_mib` limits the cache of the files that guests read.
     """
 
     enabled: bool = True
     mount_point: Annotated[str, msgspec.Meta(pattern="^/[^/]")] = "/mfs"
     identical: tuple[Annotated[str, msgspec.Meta(pattern="^/[^/]")], ...] = ("/usr",)
     plain_mount: bool = False
+    cache_mib: Annotated[int, msgspec.Meta(ge=0, le=1 << 30)] = 4096

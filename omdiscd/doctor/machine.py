@@ -19,6 +19,7 @@ from migrated.core.compatibility import dotted
 from migrated.core.errors import ProcessGone
 from migrated.criu.locate import MINIMUM_VERSION, find_criu
 from migrated.linux import kernel_features
+from migrated.mfs.client.file_cache import has_no_room
 from migrated.mfs.mount_point import mounted_here
 from migrated.probe.maps import read_status
 from migrated.ptrace.freezer import hierarchies
@@ -44,6 +45,7 @@ def check_machine(
         _key(paths),
         *_configuration(read, in_force),
         *_plain_mount(paths),
+        *_file_cache(paths),
         *check_abilities(paths),
     ]
 
@@ -124,6 +126,14 @@ def _plain_mount(paths: Paths) -> list[Finding]:
         "Unless [mfs] plain_mount is set, the daemon's log gives the cause"
     )
     return [Finding("mfs", "skipped", why)]
+
+
+def _file_cache(paths: Paths) -> list[Finding]:
+    with contextlib.suppress(FileNotFoundError, PermissionError):  # no daemon has run, or the caller is not root
+        if paths.control_socket.exists() and has_no_room(paths):
+            why = f"[mfs] cache_mib is 0, or {paths.state_dir} has less than 1 GiB free"
+            return [Finding("mfs", "skipped", f"each guest fetches its own copy of large files, because {why}")]
+    return []
 
 
 def _configuration(read: Callable[[], DaemonSettings], in_force: DaemonSettings | None) -> list[Finding]:

@@ -21,6 +21,7 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
+from migrated.mfs.client.cached_reads import CachedReads
 from migrated.mfs.client.compiler_mode import PageDropper
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
@@ -98,6 +99,7 @@ class ProxyConnection:
     `roots` marks the changes that the root of a job asks for.
     `held` takes the requests for stand-ins and 32-bit programs (see second_mounts and programs_32_bit).
     `dropper` drops pages instead of `slowly`, so that the reply which makes a lock file can wait for that alone.
+    `cached` spares home the sending of what the host's cache has.
     """
 
     def __init__(
@@ -113,6 +115,7 @@ class ProxyConnection:
         roots: JobRoots | None = None,
         held: HeldRequests | None = None,
         dropper: PageDropper | None = None,
+        cached: CachedReads | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -138,7 +141,7 @@ class ProxyConnection:
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
         self._copies, self._modes, self._mode = copies, modes or {}, ProxyMode()
-        self._roots = roots
+        self._roots, self._cached = roots, cached
         self._late_until_s = 0.0
         """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
@@ -203,6 +206,8 @@ class ProxyConnection:
             return True
         if opcode in _ENDS_COPY and self._copies is not None:
             self._copies.forget(node_id)
+        if opcode in _ENDS_COPY and self._cached is not None:
+            self._cached.forget(node_id)
         if answer := self._local_reply(opcode, unique, node_id, request, now):
             pages, report = mode.answered(opcode, node_id, request, now)
             if pages:
@@ -213,6 +218,13 @@ class ProxyConnection:
             return True
         if self.silent_s() is None:
             self._received_at = now
+        if opcode == Opcode.READ and self._cached is not None:
+            if (condition := self._cached.prepare(unique, node_id, request, now)) is None:
+                self._pending[unique] = opcode
+                return True
+            self.room()[count : count + len(condition)] = condition
+            count += len(condition)
+            _REQUEST.pack_into(request, 0, count, opcode, unique, node_id)
         self._complete(opcode, unique, node_id, request)
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
@@ -255,6 +267,20 @@ class ProxyConnection:
             if mode.may_be_late:
                 self._late_until_s = self._late_until_s or now + LATE_S
         return True
+
+    def has_waiting_reads(self) -> bool:
+        """Whether `retry_reads` has work."""
+        return self._cached is not None and bool(self._cached.waiting)
+
+    def retry_reads(self) -> None:
+        """Take again the READs that wait for the fetch of another proxy."""
+        waiting = {} if self._cached is None else self._cached.waiting
+        for unique, request in list(waiting.items()):
+            if self.has_room():
+                del waiting[unique]
+                self._pending.pop(unique, None)
+                self.room()[: len(request)] = request
+                self.take(len(request))
 
     def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview) -> None:
         """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
@@ -421,6 +447,8 @@ class ProxyConnection:
             self._dir_leases.allow_caching(message)
         elif code == CONTENT and self._copies is not None:
             self._copies.record(message)
+            if self._cached is not None:
+                self._cached.record(message)
         elif code in self._modes and self._write_behind:
             self._modes[code].closes, self._mode = self._mode.closes, self._modes[code]
             self._write_behind.credit_lifetime_s = LATE_S  # or a slow writer would wait for home at each write
@@ -456,6 +484,8 @@ class ProxyConnection:
             return
         self.replies += 1
         opcode, thread = self._pending.pop(unique), self._executing.pop(unique, 0)
+        if opcode == Opcode.READ and self._cached is not None:
+            message = self._cached.complete(unique, _REPLY.unpack_from(message)[1], message)
         if self._mode.takes_reply(unique, message, self._received_at):
             return
         if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:

@@ -15,6 +15,7 @@ from typing import Final, NoReturn
 
 from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
+from migrated.mfs.client.cached_reads import RETRY_MS, CachedReads
 from migrated.mfs.client.compiler_mode import CompilerMode
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
 from migrated.mfs.client.held_requests import HeldRequests
@@ -58,6 +59,7 @@ def run_proxy(
     jobs: JobNumbers | None = None,
     held: HeldRequests | None = None,
     roots: JobRoots | None = None,
+    cached: CachedReads | None = None,
 ) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
@@ -72,6 +74,7 @@ def run_proxy(
     * `jobs` tells the server of a standing connection which job has made a request.
     * `held` takes the requests that need a recall. With `jobs`, it lets the connection be that of a compiler jail.
     * `roots` tells the server which changes the root of a job has asked for.
+    * `cached`, with `copies`, lets it share the large files that it fetches with other proxies.
 
     Network errors are reported in the result, not raised.
     """
@@ -88,7 +91,16 @@ def run_proxy(
         if modes and jobs is not None and held is not None:
             modes[NO_OPENS] = CompilerMode(jobs, held, compilers_dropper)
         connection = ProxyConnection(
-            fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes, roots=roots, held=held, dropper=dropper
+            fuse_fd,
+            stream,
+            order,
+            notifier.tell,
+            copies=copies,
+            modes=modes,
+            roots=roots,
+            held=held,
+            dropper=dropper,
+            cached=cached,
         )
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
@@ -152,6 +164,8 @@ def _run(
                 _begin_flush(connection, fuse_fd, flushes)
             elif connection.has_room():
                 connection.take(echoes.recv_into(connection.room()))
+        if connection.has_waiting_reads():
+            connection.retry_reads()
         if connection.is_urgent() or not events or connection.late_s() == 0:
             connection.send()
         if is_readable or pending(stream):
@@ -178,6 +192,8 @@ def _begin_flush(connection: ProxyConnection, fuse_fd: int, flushes: RequestOrde
 
 
 def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None:
+    if connection.has_waiting_reads():
+        return RETRY_MS
     if (late_s := connection.late_s()) is not None:
         return late_s * 1e3 + 1
     if connection.is_lazy():

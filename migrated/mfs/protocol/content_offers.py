@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.mfs.protocol.content_digests import DigestTable, content_message, is_system_file
+from migrated.mfs.protocol.conditional_reads import CACHED_BYTES_MIN
+from migrated.mfs.protocol.content_digests import DigestTable, content_message, is_system_file, version_of
 from migrated.mfs.protocol.inode import Inode, Key
 
 MAX_OFFERS: Final = 4096
@@ -37,6 +38,11 @@ class ContentOffers:
             return withdrawal
         self._offered[node.key] = node.id, status.st_ctime_ns
         return withdrawal + content_message(node.id, status.st_size, digest, os.fsencode(path))
+
+    def version(self, node: Inode, status: os.stat_result) -> bytes:
+        """The message that names a large file without a digest for the host's cache.  It needs no withdrawal."""
+        is_named = status.st_size >= CACHED_BYTES_MIN and not self.has(node.key)
+        return content_message(node.id, status.st_size, version_of(status)) if is_named else b""
 
     def has(self, key: Key) -> bool:
         """Whether the host may read this file from its own disk."""

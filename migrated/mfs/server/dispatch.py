@@ -14,6 +14,7 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.kernel_features import FuseFeature, is_switched_off
 from migrated.mfs.modes import ServerMode
+from migrated.mfs.protocol.conditional_reads import UNCHANGED, is_unchanged
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
@@ -293,7 +294,10 @@ class ServedConnection:
                 session.impersonator.become(header.uid, header.gid)
             if opcode == Opcode.READ:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
-                self._reply(header, ops_files.read_into(session, body, room), 0)
+                if is_unchanged(body, room[: (size := ops_files.read_into(session, body, room))]):
+                    self._reply(header, 0, -UNCHANGED)
+                else:
+                    self._reply(header, size, 0)
                 return True
             operation = (self._operations if header.uid != REPLAY_UID else self._replay_operations).get(opcode)
             if operation is not None:

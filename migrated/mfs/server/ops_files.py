@@ -120,6 +120,8 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     if session.offers is not None:
         is_large = status.st_size > PUSH_MAX_BYTES
         session.ahead += session.offers.offer(fd, node, status) if is_large else session.offers.withdrawal(status)
+        if flags & os.O_ACCMODE == os.O_RDONLY:
+            session.ahead += session.offers.version(node, status)
     node.handles += 1
     node.used_fd = fd
     is_direct = _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node))

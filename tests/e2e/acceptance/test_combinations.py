@@ -16,7 +16,7 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 TIMING = TIMINGS["short"]
-SEEDS = 2, 39, 2082
+SEEDS = 1349, 2082, 3798, 7254
 FINDERS = (
     "xargs,lockf,placed,5:busy,20:finish",
     "consumers,stop-file,wide,0:point,2:cut,2:finish,8:return",

@@ -5,19 +5,15 @@ from contextlib import closing
 import pytest
 
 from omlab.cluster import Cluster
-from omlab.node import Node
 from tests.e2e.conftest import ask, migrate, start
 from tests.e2e.recalls.test_recall import where
 from tests.support.clusters import wait_for_map
+from tests.support.traffic import sent_bytes
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SHELL = 'echo ready; while read -r line; do eval "$line" | tr "\\n" " "; echo; done'
 LOOK = "cat /usr/include/*.h | md5sum; stat -Lc %d:%i:%Y /usr/bin/gcc"
 COMPILE = "echo 'int main(void) { return 0; }' | gcc -x c -c -o /tmp/main.o - && md5sum </tmp/main.o"
-
-
-def sent_bytes(node: Node) -> int:
-    return int(node.path_of("/sys/class/net/eth1/statistics/tx_bytes").read_text())
 
 
 @pytest.mark.slow

@@ -19,8 +19,10 @@ EVERY_KIND = (
     "pages += mmap.mmap(-1, 5 << 30, mmap.MAP_SHARED | 0x4000), multiprocessing.heap.Arena(4096).buffer; "
     "[one.write(b'parent') for one in pages]; pages[0].madvise(mmap.MADV_DONTDUMP)"
 )
-SHARED_MAPPINGS = ("import re; "
- r"re.findall(r'(\S+ rw-s .*)\n(?:[^V].*\n)*(VmFlags.*?)(?: nr| sd)* \n', open('/proc/self/smaps').read())")
+SHARED_MAPPINGS = (
+    "import re; "
+    r"re.findall(r'(\S+ rw-s .*)\n(?:[^V].*\n)*(VmFlags.*?)(?: nr| sd)* \n', open('/proc/self/smaps').read())"
+)
 
 
 def test_a_worker_that_touches_none_moves_on_and_gets_the_same_memory_back(home: Node) -> None:
@@ -30,6 +32,7 @@ def test_a_worker_that_touches_none_moves_on_and_gets_the_same_memory_back(home:
         for node in "23":
             assert not job.move(node)
             assert job.ask("os.writev(shared.fileno(), [b'own'])") == "3"
+            assert job.ask(SHARED_MAPPINGS).count("memfd:openmosix-dormant") == 5
             assert job.is_away
         assert not job.move("home")
         assert not job.is_away

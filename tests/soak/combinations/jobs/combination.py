@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from tests.soak.combinations.jobs.program.memory import MEMORIES
 from tests.soak.combinations.jobs.program.starters import CALLERS, ENDINGS, STARTERS
 from tests.soak.combinations.jobs.program.tasks import TASKS
 from tests.soak.combinations.jobs.program.trees import TREES
@@ -25,9 +26,19 @@ CHOICES = {
     "way": ("moved", "placed"),
     "caller": tuple(CALLERS),
     "launcher": tuple(LAUNCHERS),
+    "memory": MEMORIES,
 }
 """For each field of a combination.  No word is in two of them, and the first of each is its default."""
-_WEIGHTS = {"consumers": 3, "own-file": 3, "lockf": 2, "fork-exec": 2, "alone": 3, "script": 2, "wide": 2}
+_WEIGHTS = {
+    "consumers": 3,
+    "own-file": 3,
+    "lockf": 2,
+    "fork-exec": 2,
+    "alone": 3,
+    "script": 2,
+    "wide": 2,
+    "unshared": 4,
+}
 """Other words have 1.  Without these weights, few jobs would have a recovery point, and few locks would stay away."""
 
 
@@ -39,6 +50,7 @@ class Combination(NamedTuple):
     way: str
     caller: str
     launcher: str
+    memory: str
 
     @classmethod
     def of(cls, words: Iterable[str]) -> Combination:
@@ -59,6 +71,8 @@ class Combination(NamedTuple):
             return f"the workers of {self.starter} cannot end by {self.ending}"
         if not starter.starts_commands and (self.way == "placed" or is_pipeline):
             return f"the workers of {self.starter} are no commands, so they cannot be placed or begin a pipeline"
+        if starter.starts_commands and self.memory != MEMORIES[0]:
+            return "commands share no memory"
         if is_pipeline and self.ending == "signal":
             return "the shell of a pipeline does not pass a signal on"
         if starter.starts_commands and (self.ending, self.way) == ("count", "moved"):

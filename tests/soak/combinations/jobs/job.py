@@ -45,7 +45,7 @@ class RunningJob(Work):
             os.chown(path, ORDINARY_UID, ORDINARY_UID)
         self._in_tmp = stage.home.path_of(f"/tmp/bystander-{self.top.parent.name}-{self.top.name}")
         prefix = f"mosrun -F -{stage.host.number}" if plan.way == "placed" else ""
-        order = Order(plan.starter, plan.task, plan.tree, plan.ending, plan.caller, prefix)
+        order = Order(plan.starter, plan.task, plan.tree, plan.ending, plan.caller, plan.memory, prefix)
         self._process = self._start(*LAUNCHERS[plan.launcher], PYTHON, "-m", "program.starters", *order)
         self.pid = self._process.pid
         self.bystander = Bystander((ORDINARY_UID, ORDINARY_UID), self.top / "bystander", self._in_tmp)

@@ -21,7 +21,8 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-from .tasks import TASKS
+from .memory import Count
+from .tasks import TASKS, lines_of
 from .trees import TREES
 from .worker import HOME, PAUSE_S, POLL_S, SHORT_PAUSE_S, Worker, is_open, say_done, wait_at
 
@@ -38,6 +39,7 @@ class Order(NamedTuple):
     tree: str
     ending: str
     caller: str
+    memory: str
     prefix: str
     """Of each worker that is a command."""
 
@@ -92,14 +94,14 @@ def _items() -> Iterator[str]:
     return (f"item-{number}" for number in itertools.takewhile(lambda _: not is_open("end"), itertools.count()))
 
 
-def _become_worker(order: Order) -> Worker:
+def _become_worker(order: Order, count: Count) -> Worker:
     os.mkdir(f"workers/{os.getpid()}")
-    return Worker(str(os.getpid()), order.task, order.tree, order.ending)
+    return Worker(str(os.getpid()), order.task, order.tree, order.ending, count)
 
 
-def _join_pool(order: Order) -> None:
+def _join_pool(order: Order, count: Count) -> None:
     global _pool_worker
-    _pool_worker = _become_worker(order)
+    _pool_worker = _become_worker(order, count)
     multiprocessing.util.Finalize(None, _pool_worker.close, exitpriority=0)
 
 
@@ -118,21 +120,29 @@ def _feed(submit: Callable[[str], Callable[[], str]]) -> None:
     say_done(Path(), [result() for result in results])
 
 
+@contextlib.contextmanager
+def _counting(order: Order, context: multiprocessing.context.BaseContext) -> Iterator[Count]:
+    yield (count := Count(order.memory, context))
+    count.check(len(lines_of("done", Path())))
+
+
 def _pool(method: str, order: Order) -> None:
-    with multiprocessing.get_context(method).Pool(WORKERS, _join_pool, [order]) as pool:
+    context = multiprocessing.get_context(method)
+    with _counting(order, context) as count, context.Pool(WORKERS, _join_pool, [order, count]) as pool:
         _feed(lambda item: pool.apply_async(_pool_task, [item]).get)
         pool.close()
         pool.join()
 
 
 def _executor(order: Order) -> None:
-    with ProcessPoolExecutor(WORKERS, multiprocessing.get_context("fork"), _join_pool, (order,)) as pool:
+    context = multiprocessing.get_context("fork")
+    with _counting(order, context) as count, ProcessPoolExecutor(WORKERS, context, _join_pool, (order, count)) as pool:
         pool.submit(int).result()  # the first task starts the workers
         _feed(lambda item: pool.submit(_pool_task, item).result)
 
 
-def _consume(order: Order, items: multiprocessing.Queue) -> None:
-    worker = _become_worker(order)
+def _consume(order: Order, items: multiprocessing.Queue, count: Count) -> None:
+    worker = _become_worker(order, count)
     while not worker.is_stopped():
         with contextlib.suppress(queue.Empty):
             if (item := items.get(timeout=None if order.ending == "count" else 2)) is None:
@@ -143,8 +153,8 @@ def _consume(order: Order, items: multiprocessing.Queue) -> None:
 
 def _consumers(order: Order) -> None:
     context = multiprocessing.get_context("fork")
-    items, given = context.Queue(WORKERS), []
-    workers = [context.Process(target=_consume, args=(order, items)) for _ in range(WORKERS)]
+    items, given, count = context.Queue(WORKERS), [], Count(order.memory, context)
+    workers = [context.Process(target=_consume, args=(order, items, count)) for _ in range(WORKERS)]
     for worker in workers:
         worker.start()
     for item in _items():
@@ -162,6 +172,7 @@ def _consumers(order: Order) -> None:
     if any(statuses := [worker.exitcode for worker in workers]):
         sys.exit(f"the consumers have ended with {statuses}")
     say_done(Path(), given)
+    count.check(len(given))
 
 
 STARTERS = {

@@ -65,7 +65,7 @@ def _ofd_lock(file: BinaryIO, operation: int) -> None:
 
 
 @contextlib.contextmanager
-def _flock_of_another_file(_: BinaryIO) -> Iterator[None]:
+def _flock_of_another_file(_: object) -> Iterator[None]:
     with open(_LOCK, "ab") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
@@ -103,6 +103,17 @@ def _through_program(own: Path, line: bytes, before_exec: Callable[[], None] | N
     time.sleep(0.2)  # a start takes more CPU time than the other tasks
 
 
+def _through_large_file(_: Path, line: bytes) -> None:
+    """Each worker in turn changes the file, which is large enough for the host's cache."""
+    with _flock_of_another_file(None), open(_TABLE, "r+b", buffering=0) as table:
+        os.pwrite(table.fileno(), line, Path(_TABLE).read_bytes().index(0))
+    Path(_TABLE).read_bytes()  # leaves this version in the host's cache
+
+
+def _rows_of_large_file(top: Path) -> list[str]:
+    return (top / _TABLE).read_text(errors="replace").rstrip("\0").splitlines()
+
+
 def _inserting(journal_mode: str) -> Task:
     connection = functools.cache(lambda: sqlite3.connect(_DATABASE, _FOR_EVER_S, isolation_level=None))
 
@@ -129,6 +140,7 @@ TASKS = {
     "ofd-lock": _appending(functools.partial(_kernel_lock, _ofd_lock)),
     "flock-beside": _appending(_flock_of_another_file),
     "lock-file": _appending(_lock_file),
+    "large-file": Task(_through_large_file, _rows_of_large_file, lambda: Path(_TABLE).write_bytes(bytes(1 << 19))),
     "rename": Task(_rename_into_place),
     "sqlite": _inserting("delete"),
     "sqlite-wal": _inserting("wal"),

@@ -11,6 +11,7 @@ import sys
 import time
 from pathlib import Path
 
+from .memory import Count
 from .tasks import TASKS
 from .trees import TREES
 
@@ -35,7 +36,8 @@ def say_done(folder: Path, items: list[str]) -> None:
 
 
 class Worker:
-    def __init__(self, name: str, task: str, tree: str, ending: str) -> None:
+    def __init__(self, name: str, task: str, tree: str, ending: str, count: Count | None = None) -> None:
+        self._count = count
         self.own = Path("workers", name)
         self._task, self._tree, self._ending = TASKS[task], TREES[tree], ending
         self._is_signalled, self._recalls = False, 0
@@ -58,10 +60,14 @@ class Worker:
             self._recalls += 1
             socket.if_nameindex()  # only home can answer
         self._task.do(self.own, line := f"{item}\n".encode())
+        if self._count:
+            self._count.add_item()
         if self._tree.copies:
             os.write((self._child.stdin if self._child else sys.stdout).fileno(), line)
 
     def close(self) -> None:
+        if self._count:
+            self._count.report()
         if self._child:
             self._child.communicate()
             if self._child.returncode:

@@ -1,0 +1,64 @@
+"""A host fetches a large file once for all jobs of a user, and never takes a changed file for the old."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import mmap
+import os
+from collections.abc import Iterator
+
+import pytest
+
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.process import NodeProcess
+from tests.e2e.conftest import PYTHON, ask, read_line, start
+from tests.support.traffic import sent_bytes
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+SIZE = 20_000_001
+DIGEST = "hashlib.file_digest(open('/tmp/large-input', 'rb'), 'md5').hexdigest()"
+CACHE = "/var/lib/openmosix/cache"
+
+
+@pytest.fixture
+def data(home: Node) -> Iterator[bytes]:
+    (path := home.path_of("/tmp/large-input")).write_bytes(contents := os.urandom(SIZE))
+    yield contents
+    path.unlink()
+
+
+@contextlib.contextmanager
+def reader(home: Node, user: str | None = "om") -> Iterator[NodeProcess]:
+    with start(home, PYTHON, "/tmp/evaluator.py", user=user) as job:
+        home.run(["migrate", ask(job, "import hashlib; os.getpid()"), "2"])
+        yield job
+
+
+def test_jobs_that_read_at_once_or_later_share_one_transfer_unless_their_users_differ(home: Node, data: bytes) -> None:
+    with reader(home) as first, reader(home) as second, reader(home) as late, reader(home, None) as of_root:
+        before, digest = sent_bytes(home), hashlib.md5(data).hexdigest()
+        os.write(first.stdin.fileno(), f"{DIGEST}\n".encode())
+        assert ask(second, DIGEST) == read_line(first) == ask(late, DIGEST) == digest
+        assert round((sent_bytes(home) - before) / SIZE) == 1
+        assert ask(of_root, DIGEST) == digest
+        assert round((sent_bytes(home) - before) / SIZE) == 2
+        home.path_of("/tmp/large-input").chmod(0o600)
+        assert "Permission denied" in ask(late, DIGEST)
+
+
+def test_neither_a_change_that_leaves_the_times_nor_a_damaged_cache_shows(cluster: Cluster, data: bytes) -> None:
+    home, cache = cluster.nodes[1], cluster.nodes[2].path_of(CACHE)
+    with reader(home) as first, reader(home) as second:
+        known = set(cache.iterdir())
+        assert ask(first, DIGEST) == hashlib.md5(data).hexdigest()
+        (cached,) = (path for path in set(cache.iterdir()) - known if path.stat().st_size > SIZE)
+        assert data[:64] not in cached.read_bytes()
+        assert not (cache.stat().st_mode | cached.stat().st_mode) & 0o077
+        with cached.open("r+b") as file:
+            file.write(b"damage")
+        with home.path_of("/tmp/large-input").open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+            memory[SIZE // 2] ^= 1  # on a tmpfs, a store to a page that was read first changes no time
+            digest = hashlib.md5(memory).hexdigest()
+        assert ask(second, DIGEST) == digest
