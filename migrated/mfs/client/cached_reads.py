@@ -17,7 +17,7 @@ from migrated.mfs.protocol.fuse_structs import READ_IN
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, reply
 
 _log = logging.getLogger(__name__)
-RETRY_MS: Final = 2
+RETRY_MS: Final = 10
 _WAIT_S: Final = 0.5
 _FILES_MAX: Final = 8192
 
