@@ -15,6 +15,8 @@ from omdiscd.balancing.programs import DesktopClients
 from omdiscd.balancing.sampling.sampler import Seen
 
 REASONS_FOR_S: Final = 5.0
+MOVABLE_FOR_S: Final = 30.0
+"""For a subtree that two surveys in a row have found movable.  A move makes its own survey."""
 SURVEY_SHARE: Final = 0.005
 """Of a processor, for repeating the survey of one subtree.  With a thousand mappings, a survey takes 0.1 s."""
 SOONER: Final = 10
@@ -66,6 +68,7 @@ class Surveys:
         except (ProcessVanished, OSError):
             reasons = [Why.ENDED()]
         servers = {one.pid: self._desktop.server_of(one.pid) for one in members}
-        valid_s = max(REASONS_FOR_S, (time.thread_time() - began_s) / SURVEY_SHARE)
+        is_steady = known is not None and not (known.vetoes or reasons) and known.servers == servers
+        valid_s = max(MOVABLE_FOR_S if is_steady else REASONS_FOR_S, (time.thread_time() - began_s) / SURVEY_SHARE)
         self._known[root.key] = SurveyResult(tuple(listed([why]) for why in reasons), servers, self._now, valid_s)
         return self._known[root.key]
