@@ -5,7 +5,10 @@ This module only formats the daemon's answers.
 
 from __future__ import annotations
 
+import contextlib
+import os
 import sys
+from pathlib import Path
 from typing import Any
 
 from moscmd.command import print_json, printable
@@ -35,12 +38,21 @@ def explain(words: list[str], as_json: bool) -> int:
     return EXIT_OK
 
 
+def _is_on_terminal_of(pid: int) -> bool:
+    """Whether standard output is the process's controlling terminal, on which a recovery announces itself."""
+    with contextlib.suppress(OSError):  # the daemon reports a missing process
+        terminal = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()[4])
+        return os.isatty(1) and os.fstat(1).st_rdev == terminal
+    return False
+
+
 def recover(pid: str, as_json: bool, *, is_inexact: bool = False) -> int:
     """Have a process recovered, and wait for that. `is_inexact`: name the differences, and accept them.
 
     Raises MosixError.
     """
     order = {"pid": whole_number(pid, "the PID")}
+    sees_notices = _is_on_terminal_of(order["pid"])
     try:
         report = request("recover", order, timeout_s=RECOVERY_S)
     except MosixError as error:
@@ -53,7 +65,7 @@ def recover(pid: str, as_json: bool, *, is_inexact: bool = False) -> int:
         print_json("recover", report)
     elif (repeated_s := report.get("repeated_s")) is None:
         print(f"Node {report['origin']} answers; process {report['pid']} has come home, and repeats nothing.")
-    else:
+    elif not sees_notices:
         print(f"Process {report['pid']} goes on at home, and repeats {repeated_s:.0f} s of work.")
         for notice in report.get("notices", ()):
             print(printable(notice))
