@@ -1,5 +1,6 @@
 """The seccomp filter intercepts the intended system calls and no others, for a process tree of any size."""
 
+import itertools
 import mmap
 import os
 import re
@@ -11,8 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from migrated.core import memory_uses
 from migrated.core.recall import Cause
-from migrated.core.syscall_filter import compile_filter
+from migrated.core.syscall_filter import compile_filter, watching, watching_memory
 from migrated.core.syscall_rules import (
     HOOK_MARK,
     HOOK_PAGE_OFFSET,
@@ -70,8 +72,7 @@ def verdict(program, number, first=0, architecture=X86_64, more=(), address=IN_A
         elif code == 0x05:
             at += value
         else:
-            assert code in (0x15, 0x35)
-            at += if_true if loaded == value or (code == 0x35 and loaded > value) else if_false
+            at += if_true if {0x15: loaded == value, 0x25: loaded > value, 0x35: loaded >= value}[code] else if_false
 
 
 @pytest.mark.parametrize("members", [[40], [40, 41, 42], list(range(40, 340))])
@@ -223,3 +224,22 @@ def test_the_filter_agrees_with_the_table(data, stats):
     for number in range(max(TABLE) + 2):
         wanted = NOTIFY if is_intercepted(decide(entry_for(number)[1], words, own, options)) else ALLOW
         assert verdict(program, number, words[0], more=tuple(words[1:])) == wanted, number
+
+
+DORMANT = [(0x1000, 0x1000), (0x7F00_FFFF_F000, (1 << 32) + 0x2000)]
+EDGES = [edge + step for start, length in DORMANT for edge in (start, start + length) for step in (-1, 0, 1 << 32)]
+
+
+def test_a_call_is_intercepted_if_and_only_if_it_may_use_watched_memory():
+    program = watching_memory(DORMANT) + struct.pack("=HBBI", 0x06, 0, 0, ALLOW)
+    numbers = [*(calls[-1] for calls in memory_uses.FEWER_ADDRESSES.values()), SENDMSG, BIND]
+    for number, position, address in itertools.product(numbers, range(6), EDGES):
+        words = [address * (at == position) for at in range(6)]
+        is_used = memory_uses.first_within(memory_uses.direct_addresses(number, words), DORMANT) or number == SENDMSG
+        assert verdict(program, number, words[0], more=words[1:]) == (NOTIFY if is_used else ALLOW)
+
+
+def test_the_most_watched_ranges_fit_into_a_filter_with_two_descriptors_for_each():
+    ranges = [((at << 33) - 4096, 8192) for at in range(1, memory_uses.RANGES_MAX + 1)]
+    watches = watching_memory(ranges) + watching(range(3, 3 + 2 * len(ranges)))
+    assert len(watches + filter_program(list(range(1, 200)), range(500, 600), stats=True, polls=True)) <= 8 * 4096
