@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
+from migrated.linux.clock import now
 from migrated.linux.queues import unread_bytes
 from migrated.probe.blocked_reads import wanted_bytes
 from migrated.probe.sockets.state import polled
@@ -31,6 +32,8 @@ from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _RARE_PAUSE_S = 1.0
+_WORKERS_DELAY = 0.25
+"""A worker gets input later by at most this part of the time for which it has left that input unread."""
 _POLL_S, _UNREAD_S, _QUEUED_S = 0.25, 3.0, 60.0
 """Data that was in a pipe before the move, or that a reader left, is probably a work queue and may stay longer."""
 RECALL_PAUSE_S = 0.25
@@ -182,14 +185,20 @@ class SharedInput:
     def __init__(self) -> None:
         self._waiting: dict[object, AnnouncedInput] = {}
         self._is_announced = asyncio.Event()
+        self._expected_s = 0.0
+        self.is_of_worker = False
+        """The body takes tasks from a pool's queue.  Other input, as on standard input, is probably its parent's."""
 
     def told(self, key: object, awaited: AnnouncedInput) -> None:
         """Record that home has announced input for `key`, so that `run` watches for a process that waits for it."""
         self._waiting[key] = awaited
+        if not awaited.is_bypassed():
+            self._expected_s = now()
         self._is_announced.set()
 
     def expect_reader(self) -> None:
         """A process is probably about to read: poll at short intervals again."""
+        self._expected_s = now()
         self._is_announced.set()
 
     def served(self, key: object) -> None:
@@ -205,11 +214,15 @@ class SharedInput:
             while self._waiting and not self._is_announced.is_set():
                 self._ask(pids, post)
                 if self._waiting:
-                    is_unlikely = all(one.is_bypassed() for one in self._waiting.values())
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(_RARE_PAUSE_S if is_unlikely else pause_s):
+                        async with asyncio.timeout(max(pause_s, self._least_pause_s())):
                             await self._is_announced.wait()
                     pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+
+    def _least_pause_s(self) -> float:
+        if all(one.is_bypassed() for one in self._waiting.values()):
+            return _RARE_PAUSE_S
+        return min(_RARE_PAUSE_S, _WORKERS_DELAY * (now() - self._expected_s)) if self.is_of_worker else 0.0
 
     def _ask(self, pids: Callable[[], Iterable[int]], post: Post) -> None:
         for key, one in list(self._waiting.items()):

@@ -31,6 +31,7 @@ from migrated.resources.pipes.fifo_open_waiters import (
     HeldFifo,
     fifo_openings,
     held_fifos,
+    is_opening,
     opening_in,
     opening_of,
 )
@@ -210,7 +211,9 @@ class GuestFifos(PendingSyscalls):
     async def _scan(self, pids: list[int], holders: list[int], post: Post, *, asks_again: bool) -> None:
         carried = {one.inode for one in self._relays.values() if _is_relayed(one)}
         relayed = {one.inode for one in self._relays.values()}
-        held, found = await asyncio.to_thread(self._waits, pids, holders, carried, relayed, set(self._waiting))
+        held, found = held_fifos(holders, _DESCRIPTORS_MAX), {}
+        if held or any(map(is_opening, pids)):  # rarely, and a thread costs more than this look
+            found = await asyncio.to_thread(self._waits, pids, held, carried, relayed, set(self._waiting))
         for wait in set(self._waiting) - set(found):
             self._forget(wait, post)
         for wait, opening in found.items():
@@ -228,20 +231,19 @@ class GuestFifos(PendingSyscalls):
                 post(FifoWanted(waiting.relay, waiting.opening.path, waiting.opening.inode, waiting.opening.flags))
 
     def _waits(
-        self, pids: list[int], holders: list[int], carried: set[int], relayed: set[int], known: set[_Wait]
-    ) -> tuple[dict[int, HeldFifo], dict[_Wait, FifoOpening | None]]:
-        """Return the FIFOs that `holders` have open and the current waits, with None for waits in `known`.  Blocks.
+        self, pids: list[int], held: dict[int, HeldFifo], carried: set[int], relayed: set[int], known: set[_Wait]
+    ) -> dict[_Wait, FifoOpening | None]:
+        """Return the current waits, with None for waits in `known`.  Blocks.
 
         A local guest opens home's FIFOs directly, so its open(2) calls are ignored.
         """
-        held = held_fifos(holders, _DESCRIPTORS_MAX)
         found = {} if self._is_at_home else fifo_openings(pids, known)
         for inode, fifo in held.items():
             is_homes = inode in relayed or fifo.is_below_root or self._is_at_home
             if is_homes and fifo.is_read and inode not in carried and not fifo.flags & os.O_DIRECT:
                 with contextlib.suppress(OSError):  # closed just now
                     found[inode, ""] = None if (inode, "") in known else opening_of(fifo, inode)
-        return held, found
+        return found
 
     def _relay_of(self, inode: int) -> GuestRelay | None:
         return next((one for one in self._relays.values() if one.spec.kind == "fifo" and one.inode == inode), None)

@@ -65,6 +65,11 @@ class HeldFifo(NamedTuple):
         return access | self.flags & os.O_NONBLOCK
 
 
+def is_opening(pid: int) -> bool:
+    """Whether a thread of the process is in open(2)."""
+    return any(call.number in (OPEN, OPENAT) for _, call in syscalls_of_threads(pid))
+
+
 def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
     """The open(2) calls that are blocked on a FIFO, by thread and call; None for those in `known`.
 

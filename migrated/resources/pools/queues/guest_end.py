@@ -101,6 +101,7 @@ class GuestQueues(PendingSyscalls):
         if asked.operation is not QueueOperation.PUT and asked.relay in self._pipes:
             is_served = result.outcome in (QueueOutcome.DONE, QueueOutcome.EMPTY)
             self._pipes[asked.relay].is_read_by_home = is_served
+            self._guest.relays.shared_input.is_of_worker = is_served and bool(asked.mailbox)
             if not is_served:
                 self._guest.relays.shared_input.expect_reader()
         return result
