@@ -17,7 +17,7 @@ class DormantMemory(NamedTuple):
     """One file or block of anonymous memory.
 
     `file`: its device and inode.  `is_writable`: now, or after an mprotect(2).  `label` names it for the user.
-    `has_values`: home may read and write it for the body; see resources/dormant/shared_values.py.
+    `has_values`: home may read and write it for the body; see resources/dormant_memory/shared_values.py.
     """
 
     file: tuple[int, int]

@@ -2,7 +2,7 @@
 
 Where the order matters:
 
-* `dormant-memory` and `dormant` first: no other kind may answer a call on a placeholder.
+* `dormant_memory` and `dormant` first: no other kind may answer a call on a placeholder.
 * `counters` before `pipes` and `locks`, which would take its intercepted calls.
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
@@ -20,7 +20,8 @@ from typing import Final
 from migrated.resources.anonfd.kind import ANONYMOUS
 from migrated.resources.counters.kind import COUNTERS
 from migrated.resources.cputime.kind import CPU_TIME
-from migrated.resources.dormant.kind import DORMANT, DORMANT_MEMORY
+from migrated.resources.dormant.kind import DORMANT
+from migrated.resources.dormant_memory.kind import DORMANT_MEMORY
 from migrated.resources.files.kind import FILES
 from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET

@@ -1,6 +1,6 @@
 """Chooses the dormant memory of a tree: what it shares with other processes, and has not touched.
 
-resources/dormant/ leaves that memory at home.  The choice only predicts that a move pays: any access away is caught.
+resources/dormant_memory/ leaves it at home.  The choice only predicts that a move pays: any access away is caught.
 """
 
 from __future__ import annotations

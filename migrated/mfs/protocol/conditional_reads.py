@@ -4,7 +4,7 @@ The request ends with a random key and the GMAC of those bytes.  Home reads the 
 the same GMAC, it answers with the error UNCHANGED instead of sending them.  So no time stamp is trusted, and neither is
 the host's cache.  A server of an earlier release ignores the addition, and sends the bytes.
 
-GMAC is ten times as fast as SHA-256 on many processors.  Under a key that is chosen after the contents, two different
+GMAC is much faster than SHA-256 on most processors.  Under a key that is chosen after the contents, two different
 megabytes collide with a probability below 2**-110.
 """
 

@@ -1,1 +1,1 @@
-"""Descriptors and shared memory that stay at home, and cause a recall when they are used."""
+"""Inherited descriptors that stay at home, and cause a recall when they are used."""

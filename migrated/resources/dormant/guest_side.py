@@ -22,8 +22,8 @@ from migrated.linux.procfs import fdinfo_field
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.sockets.sent_descriptors import read_memory, sent_descriptors
+from migrated.relay.needless_calls import NeedlessCalls
 from migrated.resources.dormant.messages import DormantClosed, DormantNumbers
-from migrated.resources.dormant.needless_calls import NeedlessCalls
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 

@@ -1,16 +1,13 @@
-"""The resource kinds for dormant descriptors and dormant memory, which the survey chooses.
+"""The resource kind for dormant descriptors, which `migrated.survey.dormant` chooses.
 
-Both stay at home, and CRIU does not see them.  The body has placeholders at their numbers and addresses.  It is
-restored in place before it uses a placeholder.  Closing or unmapping one is no use.
+They stay in the deputies, and neither CRIU nor the other kinds see them.  The body has placeholders at their numbers.
+It is restored in place before any call that uses a placeholder.  Closing one is no use.
 """
 
 from __future__ import annotations
 
 from migrated.resources.dormant.guest_side import GuestDormant
 from migrated.resources.dormant.home_side import HomeDormant
-from migrated.resources.dormant.memory_guest import GuestDormantMemory
-from migrated.resources.dormant.memory_home import HomeDormantMemory
 from migrated.resources.interface.resource import Resource
 
 DORMANT = Resource("dormant", home=HomeDormant, guest=GuestDormant)
-DORMANT_MEMORY = Resource("dormant-memory", home=HomeDormantMemory, guest=GuestDormantMemory)

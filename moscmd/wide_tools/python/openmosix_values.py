@@ -3,7 +3,7 @@
 There the shared memory is only a placeholder, and a direct access brings the process home.  So the direct access of the
 library is always right, and the methods here fall back on it for anything unusual, and for the errors that it raises.
 
-The other half is migrated/resources/dormant/shared_values.py; see also docs/dev/resources.md.
+The other half is migrated/resources/dormant_memory/shared_values.py; see also docs/dev/resources.md.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ from typing import Final
 from migrated.linux.clock import cpu_time_ns
 from migrated.linux.seccomp_notify import GETSID, SEMAPHORE_PID, InterceptedCall, answer, still_waits
 from migrated.relay.pending_syscalls import PendingSyscalls
-from migrated.resources.dormant.messages import VALUE_BYTES_MAX, ValueAccess, ValueAnswer
-from migrated.resources.dormant.placeholders import DormantPlace, place_of
+from migrated.resources.dormant_memory.messages import VALUE_BYTES_MAX, ValueAccess, ValueAnswer
+from migrated.resources.dormant_memory.placeholders import DormantPlace, place_of
 from migrated.resources.interface.guest_side import Guest
 
 _READ, _WRITE = 32, 33

@@ -17,9 +17,9 @@ from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.probe.same_files import without_mappings
 from migrated.ptrace.tracee import raw_syscall
-from migrated.resources.dormant.memory_images import with_memory_placeholders
-from migrated.resources.dormant.messages import DormantRanges, ValueAccess, ValueAnswer
-from migrated.resources.dormant.shared_values import perform
+from migrated.resources.dormant_memory.images import with_memory_placeholders
+from migrated.resources.dormant_memory.messages import DormantRanges, ValueAccess, ValueAnswer
+from migrated.resources.dormant_memory.shared_values import perform
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move

@@ -19,10 +19,10 @@ from migrated.core.syscall_table import TABLE, numbers_of
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.call_addresses import nested_addresses
 from migrated.probe.maps import read_status
-from migrated.resources.dormant.messages import DormantRanges, ValueAnswer
-from migrated.resources.dormant.needless_calls import NeedlessCalls
-from migrated.resources.dormant.placeholders import place_of
-from migrated.resources.dormant.shared_values import GuestValues, is_value_access
+from migrated.relay.needless_calls import NeedlessCalls
+from migrated.resources.dormant_memory.messages import DormantRanges, ValueAnswer
+from migrated.resources.dormant_memory.placeholders import place_of
+from migrated.resources.dormant_memory.shared_values import GuestValues, is_value_access
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 

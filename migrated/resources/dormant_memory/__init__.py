@@ -1,0 +1,1 @@
+"""Shared memory that stays at home, and causes a recall when it is used."""
