@@ -54,3 +54,9 @@ def test_only_room_at_home_has_its_code() -> None:
 def test_a_look_at_processes_is_told_without_their_pids(name: str) -> None:
     why = with_advice(RecallOrder(f"it was about to {name}", 7, Cause.SYSTEM_CALL, name).reason)
     assert (why, "kill -0" in why.advice) == ("it was about to inspect processes", True)
+
+
+def test_the_advice_against_shared_memory_spreads_the_work_whether_a_run_stayed_or_came_home():
+    recalled = with_advice(RecallOrder("words", 7, Cause.SHARED_MEMORY).reason)
+    assert with_advice(Why.SHARED_MEMORY()).advice == recalled.advice
+    assert "return results through the pool" in recalled.advice
