@@ -73,13 +73,14 @@ def _memory_of(pid: int, line: MapsLine, label: str) -> DormantMemory:
 
 
 def _descriptors_of(files: Collection[FileKey], tree: Survey) -> frozenset[int] | None:
-    """None if they cannot be dormant; see survey/dormant.py."""
+    """None if they cannot be dormant.  A helper may lack them, but must have no other file at their numbers."""
     root, processes = tree.facts.pid, tree.all_processes
     numbers = frozenset(
         entry.fd for one in processes for entry in one.descriptors if (entry.device, entry.inode) in files
     )
-    for pid in (one.facts.pid for one in processes):
+    for one in processes:
+        pid, held = one.facts.pid, numbers.intersection(entry.fd for entry in one.descriptors)
         is_locked = any(lock.fd in numbers for lock in read_file_locks(pid))
-        if is_locked or not all(fd > 2 and is_same_open_file((root, fd), (pid, fd)) for fd in numbers):
+        if is_locked or not all(fd > 2 and is_same_open_file((root, fd), (pid, fd)) for fd in held):
             return None
     return numbers if len(numbers | tree.dormant) <= WATCHED_MAX else None

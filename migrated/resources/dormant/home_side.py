@@ -49,7 +49,9 @@ class HomeDormant(HomeSide):
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(DormantNumbers(numbers := sorted(self._copies), _MARK))
         if move.dump is not None and numbers:
-            move.dump.request.hidden_fds = {one.facts.pid: numbers for one in self.home.tree.all_processes}
+            move.dump.request.hidden_fds = {
+                one.facts.pid: self._held_by(one.facts.pid, numbers) for one in self.home.tree.all_processes
+            }
             links = (os.readlink(f"/proc/self/fd/{fd}") for fd in self._copies.values())
             move.dump.request.external += filter(None, map(external_name, links))  # so nothing peeks at the sockets
 
@@ -81,9 +83,12 @@ class HomeDormant(HomeSide):
             self._close_in_deputies(self._copies.keys() - {file.fd for file in _placeholders(state, self._copies)})
         return contextlib.nullcontext(_Returning(self.home, back, self._copies))
 
+    def _held_by(self, pid: int, numbers: Collection[int]) -> list[int]:
+        return [fd for fd in numbers if is_same_open_file((pid, fd), (os.getpid(), self._copies[fd]))]
+
     def _close_in_deputies(self, numbers: Collection[int]) -> None:
         for pid in self.home.deputies:
-            if still_open := [fd for fd in numbers if is_same_open_file((pid, fd), (os.getpid(), self._copies[fd]))]:
+            if still_open := self._held_by(pid, numbers):
                 self.home.close_in_deputies({pid: still_open})
 
 

@@ -27,6 +27,7 @@ SHARED_MAPPINGS = (
 
 def test_a_worker_that_touches_none_moves_on_and_gets_the_same_memory_back(home: Node) -> None:
     with family(home, "pipe", EVERY_KIND) as job:
+        job.ask("import subprocess; helper = subprocess.Popen('cat', stdin=-1, stdout=-1); 0")
         before = job.ask(SHARED_MAPPINGS)
         assert before.count("rw-s") == 5
         for node in "23":
@@ -38,7 +39,7 @@ def test_a_worker_that_touches_none_moves_on_and_gets_the_same_memory_back(home:
         assert not job.is_away
         assert job.ask(SHARED_MAPPINGS) == before
         assert not job.move("2")
-        job.leave("[one.write(one[:6].upper()) for one in pages]")
+        job.leave("[one.write(one[:6].upper()) for one in pages]; assert helper.communicate(b'x')[0] == b'x'")
         assert job.ask("{one[:12] for one in pages}") == "{b'parentPARENT'}"
 
 
