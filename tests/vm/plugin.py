@@ -5,8 +5,9 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
-from tests.vm.cache import HarnessError
+from tests.vm.cache import HERE, HarnessError
 from tests.vm.pair import PAIRS, Pair, booted, running
+from tests.vm.results import Results
 
 
 class Pairs:
@@ -57,8 +58,17 @@ def pair(request: pytest.FixtureRequest, pairs: Pairs) -> Iterator[Pair]:
         machine.end_jobs()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--resume", metavar="COMMIT", help="record the results, and skip what has passed since COMMIT")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "last: leaves a machine off or reconfigured, so it runs last on its pair")
+    if since := config.getoption("resume"):
+        try:
+            config.pluginmanager.register(Results(HERE / "results.tsv", since))
+        except HarnessError as error:
+            raise pytest.UsageError(f"--resume needs a commit of this checkout: {error}") from None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
