@@ -56,6 +56,14 @@ def install_lua(node: Node, copies: int = 1) -> None:
     shell(node, f"cd lua; cat >Makefile; for n in $(seq 2 {copies}); do cp -r 1 $n; done", _LUA_MAKEFILE.encode())
 
 
+def install_equal_parts(node: Node, copies: int) -> None:
+    """`parts`: the tutorial's C file, nine times for each copy and each time with another constant, and a Makefile."""
+    shell(node, "mkdir -p parts/1; cat >parts/part.c", (CHECKOUT / "examples/part.c").read_bytes())
+    each = 'echo "#define PART $n" | cat - part.c >1/part$n.c'
+    shell(node, f"cd parts; for n in $(seq {9 * copies}); do {each}; done")
+    shell(node, "cat >parts/Makefile", b"CC = gcc\nCFLAGS = -O2 -Wall\n")
+
+
 def install_cxx(node: Node, units: int) -> None:
     """`cxx`: the C++ files src/u0.cc and so on.  Each reads many small headers, which CXX_FLAGS find."""
     shell(node, f"bash -es {units}", _MAKE_CXX.encode())

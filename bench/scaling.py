@@ -29,7 +29,7 @@ import msgspec
 from bench import peers, rig
 from bench.own_work import Timed, start_accounting, timed
 from bench.page import write_table
-from bench.projects import C_COMPILER, CXX_COMPILER, install_googletest_units, install_lua
+from bench.projects import C_COMPILER, CXX_COMPILER, install_equal_parts, install_googletest_units, install_lua
 from bench.scaling_report import BUILDS, OURS, BuildPair, Scaled, load, plot, save, table
 from bench.spread_jobs import one_core_each
 from omdiscd.balancing.capacity import BELIEVED_S
@@ -64,6 +64,7 @@ class BuiltProject(NamedTuple):
 PROJECTS = {
     "c": BuiltProject("lua", install_lua, 1, C_COMPILER, ("gcc",)),
     "c++": BuiltProject("units", install_googletest_units, 4, CXX_COMPILER, ("g++", "googletest")),
+    "equal": BuiltProject("parts", install_equal_parts, 1, C_COMPILER, ("gcc",)),
 }
 
 
@@ -164,7 +165,9 @@ def _some_of(choices: Collection[str], text: str) -> list[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench.scaling", description=__doc__.splitlines()[0])
     parser.add_argument("--nodes", type=_counts, default=[2, 4, 8], metavar="N,...", help="default: 2,4,8")
-    parser.add_argument("--projects", type=partial(_some_of, PROJECTS), default=list(PROJECTS), help="default: c,c++")
+    parser.add_argument(
+        "--projects", type=partial(_some_of, PROJECTS), default=["c", "c++"], help="default: c,c++; also equal"
+    )
     parser.add_argument(
         "--peers",
         type=partial(_some_of, (*_PEERS, _ORDINARY_JAIL)),
