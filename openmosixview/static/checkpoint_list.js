@@ -50,7 +50,7 @@ function makeRow(job) {
   const isInterrupted = job.state === "interrupted";
   const file = [isInterrupted ? copyLine(job.restart, "the command that restarts it") : h("code", {}, job.path), job.problem ? h("div", { class: "soft" }, job.problem) : null];
   const isUnprotected = job.state === "running" && Boolean(job.problem);
-  const words = isUnprotected ? "not protected" : job.state === "saved" && !job.problem ? "goes on at the next boot" : job.state;
+  const words = isUnprotected ? "not protected" : job.state === "saved" && !job.problem ? "resumes at the next boot" : job.state;
   const state = h("span", { class: isInterrupted || isUnprotected ? "chip bad" : "chip plain" }, words);
   const saved = job.saved_s ? h("span", { "data-saved": job.saved_s, title: moment(job.saved_s) }) : "not yet";
   const values = [`${job.pid} ${job.command}`, job.user, state, saved, file];

@@ -61,7 +61,12 @@ export function jobsAway() {
   return h("section", { class: "card jobs-away", "data-what": "jobs-away" }, head, h("div", { class: "scroll" }, table), note);
 }
 
+// The name of a script's process is often that of its interpreter, so the table shows the command line.
+function withoutDirectories(command) {
+  return command.replace(/\S*\/(?=\S)/g, "");
+}
+
 function makeRow(row) {
-  const open = h("button", { type: "button", class: "link", title: row.command, onclick: () => openProcessWindow(row) }, `${row.pid} ${row.name}`);
+  const open = h("button", { type: "button", class: "link", title: row.command, onclick: () => openProcessWindow(row) }, `${row.pid} ${withoutDirectories(row.command) || row.name}`);
   return h("tr", {}, COLUMNS.map(([, kind], index) => h("td", { class: kind }, index ? null : open)));
 }

@@ -215,6 +215,7 @@ def test_the_first_page_of_a_cluster_that_is_well(visit: Walk) -> None:
     visit.shows(".events", "python3 moved")
     visit.shows(".tile[data-what='gain']", "moves")
     visit.shows(".jobs-away td", "would ")
+    visit.shows(".jobs-away td", "python3 simulate.py")
     visit.browser.script("document.querySelector('.said').textContent = 'Ready'")
     visit.photograph("cluster")
     visit.photograph("cluster-dark", is_dark=True)
