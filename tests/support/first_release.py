@@ -13,6 +13,7 @@ from tests.support.capabilities import CHECKOUT, FIRST_RELEASE
 SECOND_RELEASE = "3726d46"
 THIRD_RELEASE = "c3951ee9"
 FIFTH_RELEASE = "e5507c1e"
+SIXTH_RELEASE = "0404d459"
 _PLACE = "/var/tmp/earlier-release"
 _PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer", "moscmd", "omcompat")
 

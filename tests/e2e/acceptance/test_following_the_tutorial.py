@@ -1,6 +1,7 @@
 """Types the commands of docs/tutorial.md on two new nodes with default settings, and compares the output."""
 
 import contextlib
+import json
 import re
 import shutil
 
@@ -13,8 +14,18 @@ from tests.support.console_blocks import MARK, blocks
 from tests.support.paths import CHECKOUT
 
 DOCUMENT = CHECKOUT / "docs/tutorial.md"
-ALL_TASKS = "tasks(3_000_000)"
-"""The notebook's tasks take a CPU minute.  The test keeps four, among them the task that finds the result."""
+ALL_TASKS = "    most, best = max(pool.imap(longest, tasks(3_000_000)))\n"
+UNTIL_ONE_LEAVES = """\
+    import multiprocessing, pathlib
+    places = [pathlib.Path(f"/run/openmosix/hpc/pid/{one.pid}/where") for one in multiprocessing.active_children()]
+    for _ in range(15):
+        most, best = max(pool.imap(longest, tasks(3_000_000)[44:48]))
+        if any(place.read_text() == "2\\n" for place in places):
+            break
+    else:
+        raise AssertionError("no worker has left home")
+"""
+"""The notebook's 60 tasks take a CPU minute.  The test repeats four, with the result, until a worker is away."""
 INVITATION = re.compile(r"mosctl join \S+/\w+")
 
 
@@ -25,7 +36,8 @@ def lab(run_label):
         home = made.nodes[1]
         shutil.copytree(CHECKOUT / "examples", home.path_of(f"{ORDINARY_HOME}/openmosix/examples"))
         notebook = home.path_of(f"{ORDINARY_HOME}/openmosix/examples/analysis.ipynb")
-        notebook.write_text(notebook.read_text().replace(ALL_TASKS, f"{ALL_TASKS}[44:48]"))
+        before, after = notebook.read_text().split(json.dumps(ALL_TASKS))
+        notebook.write_text(before + json.dumps(UNTIL_ONE_LEAVES) + after)
         home.run(["chown", "-R", ORDINARY_USER, ORDINARY_HOME])
         start_daemons(*made.nodes.values())
         yield made

@@ -20,6 +20,7 @@ from tests.support.clusters import configure, own_cluster
 from tests.support.first_release import (
     FIFTH_RELEASE,
     SECOND_RELEASE,
+    SIXTH_RELEASE,
     THIRD_RELEASE,
     earlier_command,
     start_first_release,
@@ -230,7 +231,8 @@ def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(ru
 @pytest.mark.slow
 @pytest.mark.history
 @pytest.mark.timeout(300)
-def test_a_pool_that_is_away_and_a_checkpoint_of_the_fifth_release_survive_a_rolling_upgrade(nodes: list[Node]) -> None:
+@pytest.mark.parametrize("release", [FIFTH_RELEASE, SIXTH_RELEASE])
+def test_a_pool_that_is_away_and_a_checkpoint_survive_a_rolling_upgrade(nodes: list[Node], release: str) -> None:
     home, host = nodes
     as_user = {"user": "om", "directory": "/tmp"}
     for program in (PROGRAMS / "pool.py", CHECKOUT / "examples/simulate"):
@@ -242,7 +244,7 @@ def test_a_pool_that_is_away_and_a_checkpoint_of_the_fifth_release_survive_a_rol
     for node in nodes:
         configure(node, '[balancing]\npolicy = "none"\n')
 
-    with start_release(home, FIFTH_RELEASE) as old_home, start_release(host, FIFTH_RELEASE) as old_host:
+    with start_release(home, release) as old_home, start_release(host, release) as old_host:
         meet(home, host)
         with home.popen([*mosrun, "--checkpoint", "run.ckpt", "./simulate", "6"], **as_user) as saved:
             home.wait_for(lambda: walk.exists() and walk.read_text(), "the first row")

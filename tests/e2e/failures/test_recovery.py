@@ -242,6 +242,22 @@ def test_mosctl_recover_does_not_wait_for_a_silent_host(rare: FaultLab) -> None:
     rare.wait_for_map()
 
 
+def test_mosctl_recover_on_the_terminal_of_the_job_reports_once(rare: FaultLab) -> None:
+    script = 'sleep 600 </dev/null >/dev/null 2>&1 & echo $!; read go; mosctl recover $!; kill $!; echo "the end"'
+    streams = {"stdin": TERMINAL, "stdout": TERMINAL, "stderr": TERMINAL}
+    with (
+        rare.home.popen(["sh", "-c", script], user="om", **streams) as shell,
+        open(shell.terminal, "r+b", buffering=0, closefd=False) as terminal,
+    ):
+        pid = int(terminal.readline())
+        rare.home.wait_for(lambda: rare.home.path_of(f"/proc/{pid}/comm").read_text() == "sleep\n", "the exec")
+        ask(rare.home, "migrate", pid=pid, to=2)
+        with silent_host(rare):
+            terminal.write(b"\n")
+            said = b"".join(iter(terminal.readline, b"the end\r\n"))
+    assert said.count(b"goes on at home") == 1, said
+
+
 def test_a_job_that_has_opted_out_is_killed(rare: FaultLab) -> None:
     recovered, lost = losses(rare.home)
     with Chain(rare.home, "opted", prefix=("mosrun", "--no-recovery")) as chain:
