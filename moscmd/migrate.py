@@ -45,7 +45,7 @@ def parser() -> CommandParser:
         """migrate 4711 3          to node 3
            migrate 4711 home       back to the node where it was started
            migrate 4711 balance    wherever the balancer finds best
-           migrate 4711 chkexit a  save it to the file a and end it; mosrun --restart a goes on""",
+           migrate 4711 chkexit a  save it to the file a and end it; mosrun --restart a resumes it""",
     )
     arg_parser.add_argument("pid", help="the process, by its PID on this node, its home")
     arg_parser.add_argument(

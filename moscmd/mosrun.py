@@ -89,9 +89,9 @@ def parser() -> CommandParser:
     saving.add_argument(
         "--every", metavar="DURATION", help="the time between two saves, such as 600 or 10m; 1h by default"
     )
-    saving.add_argument("--restart", metavar="FILE", help="go on from a checkpoint, if that is exact")
+    saving.add_argument("--restart", metavar="FILE", help="resume from a checkpoint, if that is exact")
     saving.add_argument(
-        "--force", action="store_true", help="restart even if the job has run on, and set its files back"
+        "--force", action="store_true", help="restart even if the job has run on, and roll its files back"
     )
     saving.add_argument("--new-input", action="store_true", help="restart a job that was reading a pipe from outside")
     saving.add_argument(
