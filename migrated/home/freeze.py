@@ -17,6 +17,7 @@ from migrated.probe.status import descendants
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.seize import has_foreign_tracer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.survey.retry import SETTLING_S, until_settled
@@ -80,4 +81,6 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
 def _transient_reason(tree_pids: list[int]) -> Reason:
     if any(map(is_exiting, tree_pids)):
         return Why.ENDING()
-    return Why.BEING_PLACED() if any(map(is_before_start, tree_pids)) else transient_reason(tree_pids)
+    if any(has_foreign_tracer(pid) or is_before_start(pid) for pid in tree_pids):
+        return Why.BEING_PLACED()
+    return transient_reason(tree_pids)

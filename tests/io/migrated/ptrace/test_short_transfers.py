@@ -139,6 +139,13 @@ async def test_a_tree_that_is_traced_by_the_time_of_the_freeze_is_refused_and_ru
         assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
 
 
+async def test_a_traced_process_is_refused_although_it_has_no_transfer_to_finish() -> None:
+    with writer_with_a_traced_child() as (_, tree, freezer):
+        _until_blocked(tree[1])
+        with pytest.raises(CannotMove, match="about to start its program on another node"):
+            await freeze_settled(tree[1], freezer, Mock(TreeLocks))
+
+
 def test_a_process_may_exit_while_it_is_inspected(monkeypatch: pytest.MonkeyPatch) -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
 
