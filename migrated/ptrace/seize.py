@@ -64,13 +64,7 @@ def seize_tree(
             for tid in _threads(held, pid, pids[0])
             if tid not in held[pid] and tid not in skipped
         ]:
-            for pid, tid in new:
-                if pid not in held:  # its main thread has exited
-                    continue
-                with _unless_gone(held, pid, tid, pids[0]):
-                    # A frozen process must not resume if the tracer dies: its body may be running.
-                    held[pid][tid] = seize_thread(tid, die_with_us=freezer is not None)
-                    held[pid][tid].interrupt()
+            _interrupt(held, new, pids[0], is_frozen=freezer is not None)
             if freezer is not None:
                 freezer.thaw()
             for pid, tid in new:
@@ -84,6 +78,29 @@ def seize_tree(
         pid: [tracees[tid] for tid in sorted(tracees, key=lambda tid: (tid != pid, tid))]
         for pid, tracees in held.items()
     }
+
+
+def _interrupt(held: dict[int, dict[int, Tracee]], new: list[tuple[int, int]], root: int, *, is_frozen: bool) -> None:
+    """Seize the threads `new`, add them to `held`, and ask them to stop.
+
+    A PermissionError is raised only after the other processes are seized. Detaching needs a thaw, during which a
+    process that is not seized would run, and see the short count of a write that the freeze has interrupted.
+    """
+    refused: dict[int, PermissionError] = {}
+    for pid, tid in new:
+        if pid not in held or pid in refused:  # not held: its main thread has exited
+            continue
+        try:
+            with _unless_gone(held, pid, tid, root):
+                # A frozen process must not resume if the tracer dies: its body may be running.
+                held[pid][tid] = seize_thread(tid, die_with_us=is_frozen)
+                held[pid][tid].interrupt()
+        except PermissionError as error:
+            if not is_frozen:
+                raise
+            refused[pid] = error
+    if refused:
+        raise next(iter(refused.values()))
 
 
 def _threads(held: dict[int, dict[int, Tracee]], pid: int, root: int) -> list[int]:

@@ -122,6 +122,18 @@ def test_a_write_is_whole_although_another_process_of_the_tree_is_traced() -> No
         assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
 
 
+def test_a_write_is_whole_although_a_process_before_it_cannot_be_seized(monkeypatch: pytest.MonkeyPatch) -> None:
+    with writer_with_a_traced_child() as (writer, tree, freezer):
+        refreeze = freezer.refreeze
+        monkeypatch.setattr(freezer, "refreeze", lambda: (time.sleep(0.1), refreeze()))  # as on a busy node
+        freezer.freeze()
+        with pytest.raises(PermissionError):
+            finish_transfers(tree[::-1], freezer)
+        thaw_and_resume(tree, freezer)
+        os.kill(tree[1], signal.SIGKILL)
+        assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
+
+
 def test_a_write_is_whole_although_its_frozen_thread_is_shown_as_running(monkeypatch: pytest.MonkeyPatch) -> None:
     with writer_with_a_traced_child() as (writer, tree, freezer):
         freezer.freeze()
