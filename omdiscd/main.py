@@ -17,6 +17,7 @@ from omdiscd.io import logs
 from omdiscd.io.sd_notify import notify_starting
 from omdiscd.lifecycle.reboot import SAVING_S, restart_jobs, save_jobs
 from omdiscd.lifecycle.shutdown import evacuate
+from omprotocol.durations import in_seconds
 from omprotocol.errors import EXIT_FAILED
 from omprotocol.paths import Paths
 
@@ -116,7 +117,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     steps.add_argument(
         "--save-jobs",
-        metavar="SECONDS",
+        metavar="DURATION",
         nargs="?",
         const=SAVING_S,
         type=_seconds,
@@ -137,9 +138,10 @@ def _interface_list(text: str) -> tuple[str, ...]:
 
 
 def _seconds(text: str) -> int:
-    if not text.isdecimal() or not 1 <= int(text) <= 86400:
-        raise argparse.ArgumentTypeError("1 to 86400 seconds are expected")
-    return int(text)
+    seconds = in_seconds(text)
+    if not seconds.isdecimal() or not 1 <= int(seconds) <= 86400:
+        raise argparse.ArgumentTypeError("1 to 86400 seconds are expected, such as 600 or 10m")
+    return int(seconds)
 
 
 def _ttl(text: str) -> int:

@@ -445,7 +445,7 @@ def test_a_job_whose_end_cannot_be_hidden_runs_on_and_its_user_is_told(desk: Des
 def test_a_job_that_a_shutdown_cannot_end_is_listed_but_not_restarted(desk: Desk) -> None:
     job = desk.start("mosrun", "--checkpoint", "saved", *JOB, stdin=PIPE)
     saver = desk.saver()
-    refused = desk.node.run(["omdiscd", "--save-jobs"], check=False)
+    refused = desk.node.run(["omdiscd", "--save-jobs", "5m"], check=False)
     assert (refused.returncode, job.poll()) == (1, None)
     assert "shutdown.job_not_saved" in refused.stderr
     assert "whose data its end would lose" in refused.stderr
