@@ -1,10 +1,11 @@
-"""The demonstration behind `make demo`. It takes about two minutes.
+"""The demonstration behind `make demo`. It takes about three minutes.
 
 An ordinary user runs `make -j` on node 1 of three virtual nodes, first alone and then with the cluster. Then six
 CPU-bound jobs start there. They spread over the cluster, one is moved manually, and then all are brought home. All
 results are compared with those of a single node. The cluster is removed on success, failure or interruption.
 """
 
+import json
 import os
 import re
 import shutil
@@ -16,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from omlab.cluster import Cluster
-from omlab.demo_build import FILES, TOOLS, build, write_project
+from omlab.demo_build import FILES, TOOLS, build, job_count, write_project
 from omlab.demo_view import DemoJob, DemoView
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -70,7 +71,7 @@ class Demo:
         return sum(self._moves.values())
 
     def run(self) -> None:
-        """Run all steps. Blocks for about two minutes."""
+        """Run all steps. Blocks for about three minutes."""
         self._wait_for_map()
         self._compare_builds()
         self._start_jobs()
@@ -93,7 +94,7 @@ class Demo:
 
     def _compare_builds(self) -> None:
         write_project(self._home)
-        jobs = int(self._home.run(["mosctl", "nproc"]).stdout)
+        jobs = job_count(self._home, NODES)
         self._view.say(f"A program of {FILES} C files is built on node 1 alone:  $ mosctl stay; make -j{jobs}")
         self._home.run(["mosctl", "stay"])
         self.alone_s, expected = build(self._home, jobs)
@@ -103,6 +104,8 @@ class Demo:
         if outcome != expected:
             raise DemoFailed("the program built with the cluster is not that of node 1 alone")
         self._view.say(f"That took {self.together_s:.1f} s, and the program is the same to the byte.\n")
+        if not json.loads(self._home.run(["mosctl", "report", "--json"]).stdout)["data"]["total"]["placed"]:
+            raise DemoFailed("no compiler of the build ran on another node")
 
     def _start_jobs(self) -> None:
         home = self._home.path_of(ORDINARY_HOME)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from typing import NamedTuple
 
@@ -54,6 +55,19 @@ def write_project(node: Node) -> None:
     files = {f"part{part}.c": _part(part) for part in range(1, FILES)} | {"main.c": _main(), "Makefile": _MAKEFILE}
     for name, text in files.items():
         node.path_of(f"{_DIRECTORY}/{name}").write_text(text)
+
+
+def job_count(node: Node, nodes: int) -> int:
+    """The result of `mosctl nproc`, once it counts so many nodes.  Raises TimeoutError.
+
+    It runs as the user that builds. For root it would count home alone, because root's jobs stay there.
+    """
+
+    def ask() -> int:
+        answer = json.loads(node.run(["mosctl", "--json", "nproc"], user=ORDINARY_USER).stdout)["data"]
+        return int(answer["jobs"]) if 1 + len(answer["hosts"]) == nodes else 0
+
+    return int(node.wait_for(ask, f"{nodes} nodes that take the jobs of the user {ORDINARY_USER}"))
 
 
 def build(node: Node, jobs: int) -> BuildResult:

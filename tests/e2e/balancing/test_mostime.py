@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from omlab.demo_build import job_count
 from omlab.process import PIPE
 from tests.support.clusters import ask, configure, own_cluster, wait_for_map
 
@@ -98,6 +99,10 @@ def test_an_orphan_is_followed_and_its_recall_for_a_lock_names_the_file(home):
     (cause,) = orphan["causes"]
     assert cause["why"] == "it was about to use an OFD lock (/tmp/rows.db)"
     assert cause["advice"].startswith("Let each run write a file of its own")
+
+
+def test_the_demo_builds_with_the_processors_of_all_nodes(home):
+    assert job_count(home, 2) == 4 * int(home.run(["nproc"]).stdout)
 
 
 def test_nproc_counts_no_host_for_jobs_that_would_stay(home):
