@@ -111,19 +111,23 @@ async def _by_stream(
 
 
 async def _by_link(dispatcher: HomeDispatcher, write: _Write, receiving: asyncio.Task[None] | None) -> PagesEnd:
-    """Write the Pages that arrive.  The link may be silent for as long as `receiving` runs."""
+    """Write the Pages that arrive.  The link may be silent for as long as `receiving` runs, and has not failed."""
     while True:
         is_streaming = receiving is not None and not receiving.done()
         try:
             part = await dispatcher.next_answer(PAGE_TIMEOUT_S)
         except TimeoutError:
-            if is_streaming:
+            if is_streaming and not _has_failed(receiving):
                 continue
             raise
         if isinstance(part, PagesEnd):
             return part
         if isinstance(part, Pages):
             write(part)
+
+
+def _has_failed(task: asyncio.Task[None] | None) -> bool:
+    return task is not None and task.done() and task.exception() is not None
 
 
 @contextlib.contextmanager
