@@ -1,5 +1,8 @@
 # The virtual environment .venv with exactly what requirements.lock names. Sourced by setup.sh.
 
+# pip would take the packages on the user's path for installed, and leave them out.
+unset PYTHONPATH
+
 # Builds for old C libraries, such as conda's, lack these system calls.
 PYTHON_CHECK='import os, sys; sys.exit(sys.version_info < (3, 11) or not {"pidfd_open", "memfd_create"} <= set(dir(os)))'
 

@@ -58,3 +58,11 @@ def test_an_archive_that_does_not_run_here_replaces_nothing(system: Path) -> Non
     assert refused.returncode == 1
     assert "GLIBC_2.36 not found" in refused.stderr
     assert [path.read_text() for path in system.rglob("*") if not path.is_dir()] == ["the installed one"]
+
+
+def test_the_python_of_an_installation_does_not_get_the_users_path(system: Path, monkeypatch) -> None:
+    """With the checkout on that path, pip would skip openMosix, and no command would be installed."""
+    monkeypatch.setenv("PYTHONPATH", str(CHECKOUT))
+    write(system.parent / "library/venv/bin/python", f'#!/bin/sh\necho "${{PYTHONPATH-unset}}" >{system}.seen\n')
+    run("install", system).check_returncode()
+    assert Path(f"{system}.seen").read_text() == "unset\n"
