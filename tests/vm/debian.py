@@ -67,7 +67,7 @@ def in_chroot(mount: list[str], script: str, media: Path) -> None:
         mount --bind "$2" "$1/media"
         mount --rbind /dev "$1/dev"
         mount -t proc proc "$1/proc"
-        unset TMPDIR MAKEFLAGS MAKELEVEL
+        unset TMPDIR MAKEFLAGS MAKELEVEL PYTHONPATH
         chroot "$1" env HOME=/root PATH=/usr/sbin:/usr/bin LC_ALL=C.UTF-8 sh -ec "$3"
         umount --lazy "$1"
     """
