@@ -15,7 +15,7 @@ from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
 from migrated.checkpoint.restarting.temporary_files import TemporaryPlan
 from migrated.core.processor import lacking
 from migrated.linux.cpuid import this_processor
-from migrated.linux.procfs import innermost_id
+from migrated.linux.procfs import innermost_id, read_mounts
 from migrated.probe.other_holders import identity
 from migrated.probe.status import boot_id, read_auxv, read_facts
 from omprotocol.checkpoint_claim import is_lock_file
@@ -212,10 +212,17 @@ def _changed_near(checkpoint: CheckpointFile, set_back: set[str]) -> Iterator[st
     """A hint only: some files below the working directory that are newer than the checkpoint."""
     job, own = checkpoint.job, os.fstat(checkpoint.source.fileno())
     known = {file.path for file in checkpoint.files} | set_back
-    paths = (os.path.join(top, name) for top, inner, names in os.walk(job.states[0].cwd) for name in (*names, *inner))
-    for path in itertools.islice(paths, _SEARCHED_MAX):
+    for path in itertools.islice(_paths_in_same_mount(job.states[0].cwd), _SEARCHED_MAX):
         with contextlib.suppress(OSError):
             status = os.lstat(path)
             is_newer = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.time_ns and not is_lock_file(path)
             if is_newer and path not in known and not os.path.samestat(status, own):
                 yield path
+
+
+def _paths_in_same_mount(directory: str) -> Iterator[str]:
+    """The paths below `directory`.  A mount point is not even looked up, since its server may be slow or gone."""
+    mount_points = {mount.point for mount in read_mounts("self")}
+    for top, inner, names in os.walk(directory):
+        inner[:] = [name for name in inner if os.path.join(top, name) not in mount_points]
+        yield from (os.path.join(top, name) for name in (*names, *inner))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -138,6 +139,23 @@ def test_a_file_is_set_back_only_after_a_doubt_and_nothing_is_lost(
             outputs.undo()
             assert contents() == (afterwards if is_committed else before)
             assert set(os.listdir(directory)) <= {"out"}
+
+
+@pytest.mark.root
+def test_the_search_for_newer_files_enters_no_other_file_system(tmp_path: Path) -> None:
+    """From `/`, as in the trial of `mosctl doctor`, it would reach every network share."""
+    (share := tmp_path / "a share").mkdir()
+    (tmp_path / "results").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", share], check=True)
+    try:
+        (share / "far").touch()
+        (tmp_path / "results/near").touch()
+        with SAMPLE.open("rb") as source:
+            checkpoint = with_file(source, tmp_path / "out", "written", JobFate.RAN_ON)
+            checkpoint.job.states[0].cwd, checkpoint.job.time_ns = str(tmp_path), 0
+            assert assess(checkpoint).doubts[0].endswith(f"not set back: {tmp_path}/results/near)")
+    finally:
+        subprocess.run(["umount", share], check=True)
 
 
 def test_a_file_is_not_set_back_through_a_new_symbolic_link(tmp_path: Path) -> None:
