@@ -46,8 +46,8 @@ class Inode:
         self.origin: FileOrigin | None = None  # at the last open, if the server keeps undo logs
         self.pages = (_NEVER_OPENED, 0.0)  # ctime at the last open, and from when an open keeps the cached pages
         self.emptied_at: tuple[int, ...] = ()  # see mfs/server/caching/refresh.py
-        # Only on a standing connection:
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
+        # Only on a standing connection:
         self.has_open_lease = False
         self.is_inherited = False  # a second node for a file, see mfs/server/standing/inherited_files.py
 

@@ -125,8 +125,8 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     node.handles += 1
     node.used_fd = fd
     is_direct = _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node))
-    if session.watch is not None:
-        session.watch.opened(node, status, keeps_pages=keeps_pages)
+    if session.watch is not None:  # the kernel gets pages of a new file from the proxy (see new_files)
+        session.watch.opened(node, status, keeps_pages=keeps_pages or bool(flags & os.O_CREAT))
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
         session.track(node)  # the kernel is about to ask for its capabilities
     how = OpenReply.KEEP_CACHE if keeps_pages and session.options.cache_s else 0

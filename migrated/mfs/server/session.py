@@ -391,8 +391,7 @@ class ServerSession:
     def passing_attr_out(self, node: Inode) -> bytes:
         """Like `attr_out` for the open `node`, without a lease."""
         status = os.stat(node.fd)
-        if self.standing_leases is not None:
-            self.standing_leases.record_unleased(node, status)
+        self.attr_leases.record_unleased(node, status)
         return self.attr_out(status, node if node.is_inherited or self.lacks_watch(node) else None)
 
     def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
@@ -400,8 +399,7 @@ class ServerSession:
         if node is not None and node.is_inherited:
             return pack_attr_out(0, 0, *self.attributes(st))
         if node is not None and self.lacks_watch(node):
-            if self.standing_leases is not None:
-                self.standing_leases.record_unleased(node, st)
+            self.attr_leases.record_unleased(node, st)
             return pack_attr_out(0, 0, *self.attributes(st))
         if node is not None and self.attr_leases.record_attributes(node, st, time.monotonic()):
             return pack_attr_out(self.attr_leases.lease_s(node), 0, *self.attributes(st))

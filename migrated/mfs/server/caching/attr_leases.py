@@ -83,6 +83,7 @@ class AttrLeases:
         `found_at` is the name, or None if it must not be leased. A file that the guest has open gets no lease, since it
         is likely to change.
         """
+        self.record_unleased(node, status)
         slot = found_at or slot_of(node)
         lease = self._leases.get(slot)
         is_leased = found_at is not None and not node.handles and is_settled(status)
@@ -104,11 +105,17 @@ class AttrLeases:
 
     def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
+        self.record_unleased(node, status)
         slot = slot_of(node)
         return self.node_at(slot) == node.id and self.record(node, status, slot, now)
 
+    def record_unleased(self, node: Inode, status: os.stat_result) -> None:
+        """Like `record_attributes`, for a reply that gets no lease."""
+        node.told = version_of(status)
+
     def dropped(self, node: Inode) -> None:
         """The kernel has dropped the attributes of this open file, which must not be invalidated once more."""
+        node.told = ()
         if (lease := self._leases.get(slot_of(node))) is not None and lease.node is node:
             lease.facts = ()
 

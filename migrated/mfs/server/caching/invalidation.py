@@ -193,8 +193,9 @@ class Invalidator:
         """Record an open of a regular file, before its reply."""
         self._open[slot_of(node)] = node
         if node.handles == 1:
-            lacks_size = node.id in self._written or (self._standing is not None and not node.told)
-            node.emptied_at = version_of(status) if lacks_size and not (keeps_pages or node.is_uncached) else ()
+            version = version_of(status)
+            has_no_old_size = node.told[: len(version)] in ((), version)  # the kernel may have ignored what it was told
+            node.emptied_at = version if has_no_old_size and not (keeps_pages or node.is_uncached) else ()
 
     def check_name(self, node: Inode) -> None:
         """Raises ESTALE if the kernel may have reached a file by a name that it has lost. The kernel then retries once.
@@ -407,7 +408,8 @@ class Invalidator:
         now = time.monotonic()
         if now - self._rotated_at > self._cache_s:
             self._sent_before, self._sent = self._sent, {}
-            self._written.clear()
+            # The event of the guest's own write must not become an invalidation of an open file (see refresh).
+            self._written = set(filter(self._open_node, self._written))
             self._open = {slot_of(node): node for node in self._open.values() if node.handles}
             self._changed = self._take_changed()
             self._rotated_at = now

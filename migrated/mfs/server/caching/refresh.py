@@ -5,7 +5,8 @@ the request and the moment at which the caller runs again (fuse_change_attribute
 goes on with the old size: lseek(2) finds the wrong end, and read(2) stops early.
 
 So `Inode.emptied_at` has the version of the file at which the kernel dropped its pages and attributes, until it gets
-pages again. By then it knows the size, since it asks for the attributes before it reads.
+pages again. By then it knows the size, since it asks for the attributes before it reads. An open that drops the pages
+counts too: an invalidation may have crossed the GETATTR before that open, and the next GETATTR must then get through.
 """
 
 from __future__ import annotations

@@ -9,11 +9,16 @@ import multiprocessing
 import os
 import random
 from functools import partial
+from unittest import mock
 
 import pytest
 
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import HEADER
+from migrated.mfs.protocol.fuse_wire import message_length
+from migrated.mfs.server import server
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 from tests.support.mfs_lab import AWAY, DEADLINE_S, HOME, eventually, in_lab, mounted
@@ -69,8 +74,26 @@ def repeating(step):
     assert process.exitcode == 0
 
 
+def crossing(request_flush):
+    """Have the server answer a flush before each GETATTR of the table, so that any invalidation crosses it."""
+    receive = server._receive_request
+
+    def receive_and_flush(stream, connection, poller, room):
+        count, session = receive(stream, connection, poller, room), connection.session
+        requests = room[:count]
+        while requests:
+            header, requests = HEADER.unpack(requests), requests[message_length(requests, 0) :]
+            if header.opcode == Opcode.GETATTR and session.nodes.known(header.nodeid).name == b"table":
+                request_flush()
+                session.watch.answer(session.watch.order)
+                stream.sendall(connection.late())
+        return count
+
+    return mock.patch.object(server, "_receive_request", receive_and_flush)
+
+
 @contextlib.contextmanager
-def disturbed(mode):
+def disturbed(mode, *, flushes_cross=False):
     """Yields the lab, and a function that waits as a message from home does."""
     news, one_shim = SearchingOrder(DEADLINE_S, MappedForWriting()), FORK.Lock()
 
@@ -90,9 +113,11 @@ def disturbed(mode):
 
     for name in ("table", "lock", "other"):
         (HOME / name).touch()
-    with mounted(options=ServerConfig(mode), locks=Locks(), news=news, held=HeldRequests()) as lab:
-        with repeating(request_flush), repeating(lock_another_file):
-            yield lab, send_message
+    with contextlib.ExitStack() as stack:
+        stack.enter_context((crossing if flushes_cross else repeating)(request_flush))
+        lab = stack.enter_context(mounted(options=ServerConfig(mode), locks=Locks(), news=news, held=HeldRequests()))
+        stack.enter_context(repeating(lock_another_file))
+        yield lab, send_message
 
 
 def rewrite(rng, name="table"):
@@ -110,10 +135,18 @@ def replace(rng):
     return contents
 
 
-def check_and_write(fd, contents, rng):
+@contextlib.contextmanager
+def opened(access):
+    """Python's open() would bring the kernel up to date with an fstat(2)."""
+    fd = os.open(AWAY / "table", access)
+    yield fd
+    os.close(fd)
+
+
+def check_and_write(fd, contents, rng, may_write):
     """Only the first look is at risk, since it brings the kernel up to date."""
     look = rng.choice(["end", "end", "end after a write", "size", "contents"])
-    if look == "end after a write":
+    if look == "end after a write" and may_write:
         os.pwrite(fd, contents[:10], 0)
     if look == "size":
         assert os.fstat(fd).st_size == len(contents)
@@ -122,22 +155,24 @@ def check_and_write(fd, contents, rng):
     if look == "contents" or rng.random() < 0.5:
         is_equal = os.pread(fd, 100000, 0) == contents
         assert is_equal, look
-    if rng.random() < 0.5:
+    if rng.random() < 0.5 and may_write:
         os.pwrite(fd, b"row", len(contents))
 
 
+@pytest.mark.parametrize("flushes", ["periodic", "crossing"])
 @pytest.mark.parametrize("lock", LOCKS)
 @pytest.mark.parametrize("mode", [ServerMode.BODY, ServerMode.STANDING], ids=["moved", "placed"])
-@pytest.mark.parametrize("use", ["kept open", "opened in each turn", "replaced"])
-def test_the_holder_of_a_lock_sees_the_file_as_it_is(tmp_path, use, mode, lock):
+@pytest.mark.parametrize("use", ["kept open", "opened in each turn", "read in each turn", "replaced"])
+def test_the_holder_of_a_lock_sees_the_file_as_it_is(tmp_path, use, mode, lock, flushes):
     def work():
-        rng, opened = random.Random(1), partial(open, AWAY / "table", "r+b", buffering=0)
-        with disturbed(mode) as (lab, send_message), contextlib.ExitStack() as stack:
-            kept = stack.enter_context(opened()) if use == "kept open" else None
+        rng, access = random.Random(1), os.O_RDONLY if use == "read in each turn" else os.O_RDWR
+        with contextlib.ExitStack() as stack:
+            lab, send_message = stack.enter_context(disturbed(mode, flushes_cross=flushes == "crossing"))
+            kept = stack.enter_context(opened(access)) if use == "kept open" else None
             for _ in range(TURNS):
                 contents = replace(rng) if use == "replaced" else rewrite(rng)
-                with LOCKS[lock](send_message), contextlib.nullcontext(kept) if kept else opened() as file:
-                    check_and_write(file.fileno(), contents, rng)
+                with LOCKS[lock](send_message), contextlib.nullcontext(kept) if kept else opened(access) as fd:
+                    check_and_write(fd, contents, rng, access == os.O_RDWR)
                 lab.after_job()
 
     in_lab(tmp_path, work)
