@@ -62,7 +62,14 @@ def map_states(node: Node) -> dict[int, str]:
 
 
 def wait_for_map(cluster: Cluster) -> None:
-    """Wait until every node sees all nodes as up."""
+    """Wait until every node sees all nodes as up.  A daemon that was killed counts as up for a while, but not here."""
+
+    def sees_all(node: Node) -> bool:
+        others = {number: other for number, other in cluster.nodes.items() if number != node.number}
+        running = {number: ask(other, "status")["boot_id"] for number, other in others.items()}
+        known = {member["node"]: member["boot_id"] for member in ask(node, "status")["members"]}
+        wanted = {number: "alive" if number in others else "self" for number in cluster.nodes}
+        return known.items() >= running.items() and map_states(node) == wanted
+
     for node in cluster.nodes.values():
-        wanted = {number: "self" if number == node.number else "alive" for number in cluster.nodes}
-        node.wait_for(lambda node=node, wanted=wanted: map_states(node) == wanted, "all nodes in the map")
+        node.wait_for(lambda node=node: sees_all(node), "all nodes in the map")
