@@ -42,6 +42,7 @@ SIGNATURES: dict[str, tuple[list[Any], Any]] = {
     "criu_local_set_leave_running": ([_options_p, _bool], None),
     "criu_local_set_shell_job": ([_options_p, _bool], None),
     "criu_local_set_file_locks": ([_options_p, _bool], None),
+    "criu_local_set_skip_file_rwx_check": ([_options_p, _bool], None),
     "criu_local_set_link_remap": ([_options_p, _bool], None),
     "criu_local_set_log_level": ([_options_p, _int], None),
     "criu_local_set_log_file": ([_options_p, _str], _int),

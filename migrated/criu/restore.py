@@ -158,6 +158,7 @@ def _drive(
             call.call("set_log_level", request.log_level)
             call.call("set_shell_job", request.shell_job)
             call.call("set_file_locks", request.file_locks)
+            call.call("set_skip_file_rwx_check", True)  # others may chmod a file, and a host may have an old mode
             call.call("set_manage_cgroups_mode", libcriu.CG_MODE_IGNORE)
             call.call("set_network_lock", libcriu.NETWORK_LOCK_SKIP)
             call.call("set_tcp_established", True)

@@ -13,6 +13,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, tmp_on_disk
 from tests.e2e.placement.test_placed_jobs import USER, WHERE, home, jobs, lab, shell  # noqa: F401
+from tests.support.fault_lab import held
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -32,7 +33,8 @@ AWAY = ["placed", "moved"]
 @contextlib.contextmanager
 def python(home: Node, directory: str, how: str = "at home") -> Iterator[NodeProcess]:
     """A process that evaluates each line of its input."""
-    launcher = {"at home": ["nomig"], "placed": ["mosrun", "-2"], "moved": ["nomig", "mosrun", "-l"]}[how]
+    unlocked = ["nomig", "mosrun", "-l"]
+    launcher = {"at home": ["nomig"], "placed": ["mosrun", "-2"], "moved": unlocked, "unlocked": unlocked}[how]
     with home.popen([*launcher, PYTHON, "-c", EVALUATES], user=USER, stdin=PIPE, stdout=PIPE) as process:
         ask(process, f"os.chdir({directory!r})")
         assert (process.pid in jobs(home)) == (how == "placed")
@@ -123,3 +125,15 @@ def test_a_read_returns_what_a_brief_mapping_has_stored(home: Node, parent: str,
             ask(reader, "os.pread(held, 1, 0)")
             ask(writer, "(brief := mmap.mmap(file.fileno(), 0)).write_byte(brief[0] + 1), brief.close()")
             assert ask(reader, "os.pread(held, 1, 0)[0]") == str(number)
+
+
+def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> None:
+    top = new_directory(home, "/tmp")
+    with python(home, top, "unlocked") as job, contextlib.ExitStack() as stack:
+        ask(job, "(fd := os.open('log', os.O_RDWR | os.O_CREAT, 0o644))")
+        with held(home, "home-dumped") as reached:
+            move = stack.enter_context(home.popen(["migrate", str(job.pid), "2"]))
+            reached()
+            home.path_of(f"{top}/log").chmod(0o600)
+        assert move.wait() == 0
+        assert ask(job, "os.write(fd, b'line'), oct(os.fstat(fd).st_mode)") == "(4, '0o100600')"
