@@ -10,6 +10,9 @@ import os
 from pathlib import Path
 from typing import Any
 
+from omprotocol.errors import MosixError
+from omprotocol.text_files import read_text
+
 FILE_NAME = ".mtoprc"
 _KINDS: dict[str, type] = {
     "sort": str,
@@ -24,8 +27,8 @@ _KINDS: dict[str, type] = {
 def load() -> dict[str, Any]:
     """Return the saved settings, without any of the wrong type."""
     try:
-        stored = json.loads(_path().read_text(encoding="utf-8"))
-    except (OSError, ValueError, RecursionError):
+        stored = json.loads(read_text(_path(), "bad-config"))
+    except (OSError, MosixError, ValueError, RecursionError):
         return {}
     if not isinstance(stored, dict):
         return {}

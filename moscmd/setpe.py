@@ -15,7 +15,7 @@ from moscmd.command import CommandParser, print_json, run
 from moscmd.setpe_daemon import install, is_running, remove, running_map, start_daemon, stop_daemon, wait_for_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
-from omprotocol.map_files import is_boot_link, read_map
+from omprotocol.map_files import is_boot_link
 from omprotocol.node_names import is_host, parse_number
 from omprotocol.paths import Paths
 from omprotocol.static_map import MAX_NODE, StaticMap, parse_map, render_map
@@ -158,7 +158,8 @@ def _show(file: str | None, as_json: bool) -> int:
 def _read(file: str | None) -> StaticMap:
     if file is None or file == "-":
         return parse_map(read_stream(sys.stdin.buffer, "standard input", "bad-map"), resolve, "standard input")
-    return read_map(Path(file))
+    with open(file, "rb") as stream:  # it may be a pipe
+        return parse_map(read_stream(stream, file, "bad-map"), resolve, file)
 
 
 def _write(file: str, text: str) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-import difflib
 import re
 from collections.abc import Iterable
 from pathlib import Path
@@ -18,6 +17,8 @@ UNDECODABLE = "\ufffd"
 
 def read_text(path: Path, code: str) -> str:
     """The text of a file, as `read_stream` gives it. Raises OSError too. Blocks."""
+    if path.is_fifo():  # opening it would wait for a writer
+        raise MosixError(code, f"{path}: this is a FIFO, not a file", EXIT_FAILED)
     with open(path, "rb") as file:
         return read_stream(file, str(path), code)
 
@@ -40,7 +41,8 @@ def read_stream(file: BinaryIO, name: str, code: str) -> str:
 
 def lines_of(text: str) -> list[str]:
     """The lines as an editor counts them; `str.splitlines` would also end a comment at a form feed, for example."""
-    lines = re.split(r"\r*\n|\r", text.removesuffix("\x1a"))  # DOS editors end a file with Ctrl-Z
+    # The look-behind searches each run of carriage returns only once.
+    lines = re.split(r"(?<!\r)\r*\n|\r", text.removesuffix("\x1a"))  # DOS editors end a file with Ctrl-Z
     return [line.removeprefix("\ufeff") for line in lines]
 
 
@@ -52,6 +54,8 @@ def place(name: str, line: int = 0) -> str:
 
 def suggestion(word: str, known: Iterable[str]) -> str:
     """A hint for a misspelt word: the nearest of the `known` ones, or else all of them."""
+    import difflib  # every command imports this module, and few need a hint
+
     by_lower_case = {name.lower(): name for name in known}
     near = difflib.get_close_matches(word.lower(), by_lower_case, n=1)
     return f"did you mean {by_lower_case[near[0]]}?" if near else f"known are {', '.join(by_lower_case.values())}"

@@ -9,7 +9,9 @@ from __future__ import annotations
 import functools
 from typing import TypeVar
 
+from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+from omprotocol.text_files import read_text
 
 SCALE_MAX = 100
 _Seconds = TypeVar("_Seconds", int, float)
@@ -19,8 +21,8 @@ _Seconds = TypeVar("_Seconds", int, float)
 def scale() -> int:
     """The configured factor, 1 to SCALE_MAX."""
     try:
-        text = Paths.from_environment().config_file.read_text(encoding="utf-8-sig", errors="replace")
-    except OSError:
+        text = read_text(Paths.from_environment().config_file, "bad-config")
+    except (OSError, MosixError):
         return 1
     return scale_in(text)
 
@@ -29,11 +31,11 @@ def scale_in(configuration: str) -> int:
     """The factor that the text of an openmosix.toml sets; 1 if it sets no valid one."""
     if "timeouts" not in configuration:
         return 1
-    import tomllib  # would add several milliseconds to the start of every command
+    from omprotocol.toml_text import parse_toml  # would add several milliseconds to the start of every command
 
     try:
-        factor = tomllib.loads(configuration)["timeouts"]["scale"]
-    except (tomllib.TOMLDecodeError, KeyError, TypeError):
+        factor = parse_toml(configuration)["timeouts"]["scale"]
+    except (ValueError, KeyError, TypeError):
         return 1
     return factor if type(factor) is int and 1 <= factor <= SCALE_MAX else 1
 

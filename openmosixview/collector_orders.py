@@ -23,6 +23,8 @@ from openmosixview.view import ViewState
 
 T = TypeVar("T")
 ORDERS = ("start", "stop", "checkpoint", "save")
+_AFTER_ALL = 10**11
+"""A Unix time that is later than every sample."""
 
 
 class CollectorOrders:
@@ -89,7 +91,7 @@ class CollectorOrders:
         return web.json_response(await self._query_history(request, ask))
 
     async def _processes(self, request: web.Request) -> web.Response:
-        node, t = int(query_number(request, "node", 0)), int(query_number(request, "t", 2**40))
+        node, t = int(query_number(request, "node", 0)), int(query_number(request, "t", _AFTER_ALL))
         found = await self._query_history(request, lambda connection: reading.processes_at(connection, node, t))
         for row in found["rows"]:
             is_quiet = is_idle(row.get("state", ""), row["cpu_percent"]) or is_helper(row.get("command", ""))

@@ -62,8 +62,8 @@ def mosrun_words(order: Mapping[str, Any]) -> list[str]:
         if not nodes or len(nodes) > 400 or not set(nodes) <= set("0123456789,-") or not nodes[0].isdecimal():
             raise bad("Nodes are given as numbers and ranges, for example 1-3,7.")
         words = [f"-j{nodes}", *_flags(order, force="-F", unlock="-l")]
-    elif place in PLACES:
-        words = list(PLACES[str(place)])
+    elif isinstance(place, str) and place in PLACES:
+        words = list(PLACES[place])
     else:
         raise bad("Where shall it run: free, wide, home, nomig, keep or nodes?")
     argv0 = order.get("argv0", "")

@@ -8,7 +8,6 @@ kept raw, and those parts validate them with `section`.
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -21,6 +20,7 @@ from omdiscd.configuration.toml_mistakes import line_of, syntax_mistake, value_m
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.text_files import UNDECODABLE, place, read_text
 from omprotocol.timeouts import SCALE_MAX, scaled
+from omprotocol.toml_text import parse_toml
 
 INTERFACES_MAX = 6
 """The same limit as in openMosix's discovery daemon."""
@@ -119,8 +119,8 @@ def read_toml(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise bad_config(path, f"cannot be read: {error.strerror}") from None
     try:
-        raw = tomllib.loads(text)
-    except (ValueError, RecursionError) as error:
+        raw = parse_toml(text)
+    except ValueError as error:
         line, why = syntax_mistake(error, text)
         raise MosixError("bad-config", place(str(path), line) + why, EXIT_USAGE) from None
     for name, table in raw.items():

@@ -20,6 +20,8 @@ FILE_NAME = "openmosix.config"
 VARIABLES = (
     "AUTODISC", "AUTODISCIF", "MYOMID", "MOSGATES", "NODESPEED", "OVERHEADS", "MFSCOSTS", "MIGRATE", "BLOCK", "MFS",
 )  # fmt: skip
+LINES_MAX = 1000
+"""Without comments and empty lines."""
 _WITHOUT_EFFECT = ("OVERHEADS", "MFSCOSTS")
 _LINE = re.compile(r"""\s*(?:export\s+)?(\w+)=("[^"$`\\]*"|'[^']*'|[^\s"'$`\\;#]*)\s*(?:;\s*)?(?:#.*)?""")
 _YES_NO = {"yes": True, "no": False, "1": True, "0": False}
@@ -66,14 +68,17 @@ def read_openmosix_config(path: Path) -> OpenmosixConfig:
 
 
 def parse_openmosix_config(text: str, name: str = FILE_NAME) -> OpenmosixConfig:
-    """Read the variables. A line that is wrong is ignored, with a warning."""
+    """Read the variables. A line that is wrong is ignored, with a warning. Raises MosixError `bad-config`."""
     variables: dict[str, str] = {}
     places: dict[str, str] = {}
     warnings: list[str] = []
+    assignments = 0
     for number, line in enumerate(lines_of(text), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         where = place(name, number)
+        if (assignments := assignments + 1) > LINES_MAX:
+            raise MosixError("bad-config", f"{where}more than {LINES_MAX} lines are not comments", EXIT_FAILED)
         try:
             variable, value = _assignment(line)
         except (ValueError, MosixError) as error:

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
-import tomllib
 from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 from msgspec import inspect
 
-from omprotocol.text_files import suggestion
+from omprotocol.text_files import LIMIT_BYTES, suggestion
+from omprotocol.toml_text import parse_toml
 
 _PATTERNS = {"^/[^/]": "an absolute path other than /"}
 _CANDIDATES_MAX = 50
+_KEY_CHARACTERS_MAX = 256
 
 
 def syntax_mistake(error: Exception, text: str) -> tuple[int, str]:
-    """Line (0: unknown) and description of what `tomllib` has refused."""
+    """Line (0: unknown) and description of what `parse_toml` has refused."""
     lines = text.rstrip().split("\n")
     what, _, where = str(error).partition(" (at ")
     found = re.match(r"line (\d+)", where)
@@ -55,13 +57,17 @@ def value_mistake(error: msgspec.ValidationError, raw: Any, form: type, name: st
 def line_of(text: str, keys: Sequence[str]) -> int:
     """The first line that names the key; 0 if there is none.
 
-    `tomllib` keeps no positions, so each candidate is renamed in turn, to see whether the key moves with it.
+    `tomllib` keeps no positions, so each candidate is renamed in turn, to see whether the key moves with it.  In a
+    large file, fewer candidates are tried.
     """
     *parents, last = keys
+    if not 0 < len(last) <= _KEY_CHARACTERS_MAX:
+        return 0
     renamed = f"{last}-renamed"
-    for found in list(re.finditer(rf"(?<![\w-]){re.escape(last)}(?=[\"']?\s*[=.\]])", text))[:_CANDIDATES_MAX]:
+    candidates = re.finditer(rf"(?<![\w-]){re.escape(last)}(?=[\"']?[ \t]*[=.\]])", text)
+    for found in itertools.islice(candidates, min(_CANDIDATES_MAX, 2 * LIMIT_BYTES // (len(text) + 1))):
         try:
-            table = tomllib.loads(text[: found.start()] + renamed + text[found.end() :])
+            table = parse_toml(text[: found.start()] + renamed + text[found.end() :])
             for parent in parents:
                 table = table[parent]
             if renamed in table:

@@ -130,6 +130,7 @@ async def test_history_pages_without_and_with_a_history(view: ViewBench) -> None
     assert (await view.get("/api/history/moments"))["moments"] == [1_700_000_000]
     recorded = (await view.get("/api/history/processes?node=1&t=1700000001"))["rows"]
     assert [(row["pid"], row["active"]) for row in recorded] == [(2, True), (1, False)]
+    assert (await view.get("/api/history/processes?node=1"))["rows"] == recorded
     for bad in ("from=nan&to=1", "from=x", "from=1e99"):
         assert (await view.client.get(f"/api/history/series?{bad}")).status == 400
     assert (await view.client.get("/api/history/series?history=../x")).status == 404

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from omdiscd.configuration import settings
 from omdiscd.configuration.config import load_config
 from omdiscd.configuration.openmosix_config import parse_openmosix_config, read_openmosix_config
 from omdiscd.configuration.settings import Options, load_config_and_interfaces, load_settings
-from omprotocol import cluster_key
+from omprotocol import cluster_key, timeouts
 from omprotocol.errors import MosixError
 from omprotocol.map_files import read_map
 from omprotocol.paths import Paths
@@ -55,6 +56,55 @@ def test_a_file_that_is_too_big_is_refused(tmp_path: Path, read: Callable[[Path]
     (tmp_path / "big").write_text(text + "#\n" * (LIMIT_BYTES // 2))
     with pytest.raises(MosixError, match="big: the file is too big"):
         read(tmp_path / "big")
+
+
+@pytest.mark.parametrize(("read", "text"), FILES, ids=["map", "config", "toml"])
+def test_a_fifo_is_refused_and_carriage_returns_are_cheap(tmp_path, read, text):
+    os.mkfifo(tmp_path / "fifo")
+    with pytest.raises(MosixError, match="fifo: this is a FIFO"):
+        read(tmp_path / "fifo")
+    (tmp_path / "plain").write_text(text)
+    (tmp_path / "returns").write_bytes(b"\r" * 200_000 + text.encode())
+    assert read(tmp_path / "returns") == read(tmp_path / "plain")
+
+
+OUTSIZED = {
+    "dotted key": ("a" + ".a" * 20_000 + " = 1", "line 3: .*more than 1000 keys"),
+    "dotted heading": ("[a" + '."#"' * 20_000 + "]", "line 3: .*more than 1000 keys"),
+    "key after strings": (
+        'a = """x""""\nb = \'\\\'\nc = { d = "\\"#", e' + ".e" * 20_000 + " = 1 }",
+        "line 5: .*more than 1000 keys",
+    ),
+    "nested lists": ("a = " + "[" * 5000 + "]" * 5000, "more than 1000 keys"),
+    "fewer nested lists": ("a = " + "[" * 900 + "]" * 900, "nested too deeply"),
+    "long list": ("a = [" + "1," * 400_000 + "]", "line 3: .*more than 10000 entries"),
+    "digits": ("a = " + "1" * 100_000, "not valid TOML"),
+    "open strings": ("a = " + '"\\' * 100_000, "not valid TOML"),
+    "size": ("#" * LIMIT_BYTES, "too big"),
+}
+
+
+@pytest.mark.parametrize("name", OUTSIZED)
+def test_the_daemon_and_the_commands_have_the_same_limits(paths, monkeypatch, name):
+    text, said = OUTSIZED[name]
+    paths.config_file.write_text(f"[timeouts]\nscale = 3\n{text}\n")
+    with pytest.raises(MosixError, match=said):
+        load_config(paths.config_file)
+    monkeypatch.setenv("OPENMOSIX_ETC_DIR", str(paths.etc_dir))
+    assert timeouts.scale.__wrapped__() == 1
+
+
+def test_comments_and_strings_do_not_count_as_keys(paths, monkeypatch):
+    programs = ", ".join(f'"/opt/a.b/[c]={number}"' for number in range(2000))
+    text = "# a.b = [\n" * 2000 + f"[timeouts]\nscale = 3\n[balancing]\nexclude_programs = [{programs}]\n"
+    paths.config_file.write_text(text, encoding="utf-16")
+    monkeypatch.setenv("OPENMOSIX_ETC_DIR", str(paths.etc_dir))
+    assert load_config(paths.config_file).timeouts.scale == timeouts.scale.__wrapped__() == 3
+
+
+def test_an_openmosix_config_of_too_many_lines_is_refused():
+    with pytest.raises(MosixError, match="line 1001: more than 1000 lines"):
+        parse_openmosix_config("A=1\n" * 200_000)
 
 
 @pytest.mark.parametrize(

@@ -187,6 +187,7 @@ def test_orders_become_arguments_of_mosrun(order: dict[str, object], words: list
         {"command": "echo 'half"},
         {"command": "x\0y"},
         {"command": "x", "place": "moon"},
+        {"command": "x", "place": []},
         {"command": "x", "place": "nodes", "nodes": "1;2"},
         {"command": "x", "place": "nodes", "nodes": "-F"},
         {"command": "x", "decay": "never"},
