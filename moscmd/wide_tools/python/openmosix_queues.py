@@ -36,8 +36,6 @@ GET, TRY_GET, PUT = 16, 17, 18
 UNSERVED, DONE, EMPTY, BEGUN = range(4)
 MESSAGE_BYTES_MAX = 12 << 20
 _LENGTH_BYTES = 4
-_HEAP_BLOCK_BYTES = 31 << 20
-"""Just below the largest block that glibc adapts to.  It keeps twice as much, and a message has several copies."""
 _GETSID, _FUTEX, _FUTEX_WAIT = 124, 202, 0
 _MARK, _MARK_OFFSET, _WAKES_OFFSET = 0x53456D6F, 8, 32
 """The layout of the page that replaces a semaphore on a host."""
@@ -164,17 +162,6 @@ def adapt(module: ModuleType) -> None:
     if module.__name__.partition(".")[0] in _PACKAGES:
         module.SimpleQueue.get = _simple_get(module.SimpleQueue.get, module)
         module.Queue.get = _counted_get(module.Queue.get, module)
-        _keep_heap()
-
-
-def _keep_heap() -> None:
-    """Have glibc keep the memory of one message for the next, as it does in any program that has freed a large block.
-
-    Otherwise the layout of the heap decides whether each message of a megabyte takes fresh pages, which halves the
-    speed of a pool, and loading this module changes that layout.  Source: M_MMAP_THRESHOLD in mallopt(3).
-    """
-    with contextlib.suppress(MemoryError):
-        bytes(_HEAP_BLOCK_BYTES)  # its pages are never touched
 
 
 def _simple_put(original: Callable[..., None]) -> Callable[..., None]:

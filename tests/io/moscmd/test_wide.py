@@ -356,6 +356,19 @@ def test_queues_are_adapted_only_in_known_releases(wide):
     assert wide(f'for minor in 7 8 15 16; do python -c "{code}"; done') == ["False", "True", "True", "False"]
 
 
+FREES_PARTS = """
+import multiprocessing.queues
+parts, notes = zip(*((b"x" * 8_000_000, "note " * 9000 + str(number)) for number in range(10)))
+del parts
+print(int(open("/proc/self/statm").read().split()[1]) >> 8)
+"""
+
+
+def test_freed_memory_is_returned_as_without_wide(wide):
+    with_mib, without_mib = wide(f"python -c '{FREES_PARTS}'; PYTHONPATH= python -c '{FREES_PARTS}'")
+    assert int(with_mib) < int(without_mib) + 8
+
+
 AS_IF_AWAY = """
 import multiprocess.queues, openmosix_queues as adapter
 adapter._is_undisturbed = lambda lock: False
