@@ -17,13 +17,11 @@ class DormantMemory(NamedTuple):
     """One file or block of anonymous memory.
 
     `file`: its device and inode.  `is_writable`: now, or after an mprotect(2).  `label` names it for the user.
-    `has_values`: home may read and write it for the body; see resources/dormant_memory/shared_values.py.
     """
 
     file: tuple[int, int]
     is_writable: bool
     label: str
-    has_values: bool
 
 
 class DormantMapping(NamedTuple):

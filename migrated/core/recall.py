@@ -58,6 +58,7 @@ class Cause(enum.StrEnum):
     SHARED_MEMORY = "shared-memory"
     """The name is the label of the dormant memory, as for SHARED_VALUES."""
     SHARED_VALUES = "shared-values"
+    """Only the shims of an earlier release report it."""
 
 
 NEWER_CAUSES: Final = frozenset(

@@ -10,7 +10,6 @@ import stat
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from migrated.core.deleted_suffix import DELETED
 from migrated.core.descriptor_uses import WATCHED_MAX
 from migrated.core.dormant_memory import DormantMapping, DormantMemory
 from migrated.core.memory_uses import RANGES_MAX
@@ -18,13 +17,11 @@ from migrated.core.page_runs import union
 from migrated.deputy.file_locks import read_file_locks
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.file_users import FileKey, is_below_mfs
-from migrated.probe.maps import MapsLine, maps_lines
+from migrated.probe.maps import maps_lines
 from migrated.probe.shared_memory import has_touched, is_exclusive, shared_outside
 from migrated.probe.tree import Survey
 from migrated.ptrace.fd_state import is_same_open_file
 
-_HAS_VALUES: Final = stat.S_ISVTX
-"""The mode bit by which moscmd/wide_tools/python/openmosix_values.py marks a deleted file."""
 _BYTES_MAX: Final = 64 << 30
 """Each 4 GiB take a range in the jail's filter."""
 
@@ -57,19 +54,14 @@ def _untouched_mappings(pids: Collection[int]) -> list[DormantMapping]:
     found = []
     for pid, line in lines:
         if label := labels.get((line.device, line.inode)):
-            memory = _memory_of(pid, line, label)
-            is_in_use = not line.is_shared or (not memory.has_values and has_touched(pid, line))
-            if is_in_use or is_below_mfs(pid, memory.file[0]):
+            status = stat_cached(link := f"/proc/{pid}/map_files/{line.map_file}")
+            # A job under an earlier release's --wide sets the sticky bit, and expects home to serve its accesses.
+            is_in_use = not line.is_shared or status.st_mode & stat.S_ISVTX or has_touched(pid, line)
+            if is_in_use or is_below_mfs(pid, status.st_dev):
                 return []
+            memory = DormantMemory((status.st_dev, status.st_ino), bool(os.lstat(link).st_mode & stat.S_IWUSR), label)
             found.append(DormantMapping(pid, *line.bounds, int(line.offset, 16), line.protection, memory))
     return found
-
-
-def _memory_of(pid: int, line: MapsLine, label: str) -> DormantMemory:
-    status = stat_cached(link := f"/proc/{pid}/map_files/{line.map_file}")
-    is_writable = bool(os.lstat(link).st_mode & stat.S_IWUSR)
-    has_values = is_writable and line.name.endswith(DELETED) and bool(status.st_mode & _HAS_VALUES)
-    return DormantMemory((status.st_dev, status.st_ino), is_writable, label, has_values)
 
 
 def _descriptors_of(files: Collection[FileKey], tree: Survey) -> frozenset[int] | None:

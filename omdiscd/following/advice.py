@@ -21,8 +21,8 @@ _OWN_COPY: Final = "Give each run its own copy of that file."
 _AFTER_THE_RUNS: Final = "Let each run write a file of its own, without locks, and merge them afterwards."
 _UNSHARED: Final = (
     "Turn the tool's shared memory off, if it has such a setting. In your own code, let workers inherit their input "
-    "as ordinary data, and return results through the pool or a pipe. Python's Value and Array also work away, under "
-    "mosrun --wide and without get_obj()."
+    "as ordinary data, and return results through the pool or a pipe. Count progress in the parent, as results "
+    "arrive, instead of in a Value."
 )
 _UPGRADE: Final = "Ask an administrator to upgrade openMosix on all nodes."
 
@@ -30,7 +30,7 @@ _AFTER_RECALL: Final = {
     Cause.MAPPING: _OWN_COPY,
     Cause.MAPPED: _OWN_COPY,
     Cause.SHARED_MEMORY: _UNSHARED,
-    Cause.SHARED_VALUES: "Use them less often: count in each worker, and add to the shared value once for each task.",
+    Cause.SHARED_VALUES: _UNSHARED,
     Cause.RECORD_LOCK: _AFTER_THE_RUNS,
     Cause.IO_URING: "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring.",
     Cause.COMMAND: "Run that command before the job, and pass its result on.",

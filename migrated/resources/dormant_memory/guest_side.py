@@ -13,18 +13,16 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from migrated.core import memory_uses as uses
+from migrated.core.dormant_memory import PLACEHOLDER_PREFIX, placeholder_number
 from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.syscall_table import TABLE, numbers_of
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.call_addresses import nested_addresses
-from migrated.probe.maps import read_status
+from migrated.probe.maps import as_process_gone, maps_lines, read_status
 from migrated.relay.needless_calls import NeedlessCalls
-from migrated.resources.dormant_memory.messages import DormantRanges, ValueAnswer
-from migrated.resources.dormant_memory.placeholders import place_of
-from migrated.resources.dormant_memory.shared_values import GuestValues, is_value_access
+from migrated.resources.dormant_memory.messages import DormantRanges
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
-from migrated.wire.messages import Message
 
 _ALWAYS_RECALLED: Final = (*uses.MAY_USE_ALL, *numbers_of("ptrace"))
 """A thread that gets another tracer would see the SIGBUS."""
@@ -32,7 +30,6 @@ _FREQUENT: Final = (*uses.VECTORED, *numbers_of("recvmsg recvmmsg"))
 
 
 class GuestDormantMemory(GuestSide):
-    handles = (ValueAnswer,)
     syscalls = frozenset(TABLE)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
@@ -42,8 +39,6 @@ class GuestDormantMemory(GuestSide):
         self._watched: Sequence[Run] = ()
         """Empty while only CRIU's code runs in the tree."""
         self._needless = NeedlessCalls()
-        self._values = GuestValues(guest)
-        self.emulators.append(self._values)
         if section.dormant_ranges:
             arrival.needs.watched_memory, arrival.needs.adjusting = section.dormant_ranges, True
             arrival.memory_at_home = self._label_at
@@ -53,17 +48,9 @@ class GuestDormantMemory(GuestSide):
         if self._watched and arrival.is_confined:
             raise ValueError("the shared memory of a process with a seccomp filter cannot be watched")
 
-    def handle(self, message: Message) -> None:
-        assert isinstance(message, ValueAnswer)
-        self._values.receive(message)
-
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if not self._watched:
             return False
-        if is_value_access(call):
-            if not self._values.take(listener, call):
-                self.guest.recall(listener, call, Cause.SHARED_VALUES, self._label_at(call.tid, call.words[2]))
-            return True
         if (recall := self._examine(call)) is None or not self._is_of_tree(call.tid):
             return False
         self.guest.recall(listener, call, *recall)
@@ -88,7 +75,13 @@ class GuestDormantMemory(GuestSide):
         return int(read_status(tid)["Tgid"]) in self.guest.jail.pids()
 
     def _label_at(self, tid: int, address: int) -> str:
-        return "" if (place := place_of(tid, address)) is None else self._labels.get(place.memory, "")
+        """The label of the memory whose placeholder is at this address, or "".  Raises ProcessGone."""
+        with as_process_gone(tid):
+            for line in maps_lines(tid, PLACEHOLDER_PREFIX):
+                start, end = line.bounds
+                if start <= address < end and (number := placeholder_number(line.name)) is not None:
+                    return self._labels.get(number, "")
+        return ""
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:

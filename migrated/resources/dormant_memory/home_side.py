@@ -18,25 +18,21 @@ from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.probe.same_files import without_mappings
 from migrated.ptrace.tracee import raw_syscall
 from migrated.resources.dormant_memory.images import with_memory_placeholders
-from migrated.resources.dormant_memory.messages import DormantRanges, ValueAccess, ValueAnswer
-from migrated.resources.dormant_memory.shared_values import perform
+from migrated.resources.dormant_memory.messages import DormantRanges
 from migrated.resources.interface.errors import CannotMove
-from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
-from migrated.wire.messages import Message, Prepare
+from migrated.wire.messages import Prepare
 
 
 class HomeDormantMemory(HomeSide):
-    handles = (ValueAccess,)
-
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._mappings: Sequence[DormantMapping] = ()
         self._fds: dict[DormantMemory, int] = {}
         """The shim's descriptors, in the order of the placeholders' numbers."""
         self._held = contextlib.ExitStack()
-        self._session: Session | None = None
 
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
@@ -79,17 +75,6 @@ class HomeDormantMemory(HomeSide):
         yield
         if self._mappings and move.target.revision < DORMANT_MEMORY_REVISION:
             raise CannotMove(self.home.pid, [Why.DORMANT_MEMORY_ON_OLD_HOST(node=move.target.node)])
-
-    @contextlib.contextmanager
-    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
-        self._session = session
-        yield
-
-    def handle(self, message: Message, session: Session) -> None:
-        assert isinstance(message, ValueAccess)
-        served = {number: fd for number, (memory, fd) in enumerate(self._fds.items()) if memory.has_values}
-        is_served = session is self._session and not session.link.is_closed and message.memory in served
-        session.link.post(ValueAnswer(message.thread, perform(message, served[message.memory]) if is_served else None))
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:

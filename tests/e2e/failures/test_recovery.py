@@ -570,19 +570,6 @@ def _until_tasks_are_logged(lab: FaultLab, workers: list[int]) -> None:
     lab.home.wait_for(have_old_points, "their points")
 
 
-def test_a_recovery_adds_nothing_to_a_shared_counter_a_second_time(lab: FaultLab) -> None:
-    lab.home.path_of("/tmp/shared_values.py").write_bytes((PROGRAMS / "shared_values.py").read_bytes())
-    with start(lab.home, *AS_IF_WIDE, PYTHON, "/tmp/shared_values.py", "fork", user="om") as pool:
-        ask(lab.home, "migrate", pid=(pid := int(ask_process(pool, "worker os.getpid()"))), to=2)
-        ask_process(pool, "worker count.acquire()")  # so that only the accesses themselves reach home
-        for _ in range(2):
-            ask_process(pool, "worker add(3)")
-            lab.home.wait_for(lambda: not outlook(lab.home, pid)["why_lost"], "its point")
-        crash_guests(lab.host)
-        assert ask_process(pool, "worker add(1), count.release(), os.getpid()") == f"(None, None, {pid})"
-        assert ask_process(pool, "parent count.value") == "7"
-
-
 def test_a_recovered_worker_shares_its_unchanged_pages_with_its_parent(lab: FaultLab) -> None:
     lab.home.path_of("/tmp/forked_data.py").write_bytes((PROGRAMS / "forked_data.py").read_bytes())
     with start(lab.home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
