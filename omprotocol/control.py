@@ -53,6 +53,7 @@ def _connect(where: str, timeout_s: float) -> socket.socket:
         connection.close()
         if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
             message = f"No openMosix daemon runs on this machine ({where}): start omdiscd first."
+            message += " With systemd, run 'systemctl start omdiscd'."
             raise MosixError("no-daemon", message, EXIT_NO_DAEMON) from None
         if isinstance(error, PermissionError):
             message = f"Permission denied on {where}: the daemon's directory is closed to you."

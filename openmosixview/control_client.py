@@ -55,6 +55,7 @@ class ControlClient:
                 return await asyncio.open_unix_connection(str(self.path), limit=ANSWER_LIMIT_BYTES)
         except (FileNotFoundError, ConnectionRefusedError):
             message = f"No openMosix daemon runs on this machine ({self.path}): start omdiscd first."
+            message += " With systemd, run 'systemctl start omdiscd'."
             raise MosixError("no-daemon", message, EXIT_NO_DAEMON) from None
         except PermissionError:
             message = f"Permission denied on {self.path}: the daemon's directory is closed to you."

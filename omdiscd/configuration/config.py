@@ -137,7 +137,7 @@ def section(raw: dict[str, Any], form: type[T], path: Path, name: str) -> T:
     try:
         return msgspec.convert(raw, form, strict=True)
     except msgspec.ValidationError as error:
-        keys, why = value_mistake(error, raw, form, name)
+        keys, why = value_mistake(error, raw, form, name, _headings_by_key())
         raise bad_config(path, why, keys) from None
 
 
@@ -152,6 +152,18 @@ def place_of(path: Path, keys: Sequence[str]) -> str:
         return place(str(path), line_of(read_text(path, "bad-config"), keys) if keys else 0)
     except (OSError, MosixError):
         return place(str(path))
+
+
+def _headings_by_key() -> dict[str, str]:
+    """Such as "[balancing]" for "lend", or "[mfs] or [hpc]" for a key of two sections."""
+    from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm  # it imports this module
+
+    forms = {"balancing": BalancingForm, "migration": MigrationForm, "mfs": FilesForm, "hpc": Hpc}
+    headings: dict[str, list[str]] = {}
+    for field in msgspec.structs.fields(Config):
+        for key in forms.get(field.name, field.type).__struct_fields__:
+            headings.setdefault(key, []).append(f"[{field.name}]")
+    return {key: " or ".join(found) for key, found in headings.items()}
 
 
 def _is_outsized(value: object, depth: int = 0) -> bool:

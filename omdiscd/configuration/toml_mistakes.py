@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -15,6 +15,7 @@ from omprotocol.text_files import LIMIT_BYTES, suggestion
 from omprotocol.toml_text import parse_toml
 
 _PATTERNS = {"^/[^/]": "an absolute path other than /"}
+_UNITS = {"_mib": "MiB, written without a unit", "_s": "seconds, written without a unit"}
 _CANDIDATES_MAX = 50
 _KEY_CHARACTERS_MAX = 256
 
@@ -35,8 +36,13 @@ def syntax_mistake(error: Exception, text: str) -> tuple[int, str]:
     return line, f"not valid TOML ({what}){hint}: {lines[line - 1].strip()[:80]}"
 
 
-def value_mistake(error: msgspec.ValidationError, raw: Any, form: type, name: str) -> tuple[list[str], str]:
-    """The key, as a path, and the description of what `msgspec` has refused in the section `name` ("": the file)."""
+def value_mistake(
+    error: msgspec.ValidationError, raw: Any, form: type, name: str, section_of: Mapping[str, str] | None = None
+) -> tuple[list[str], str]:
+    """The key, as a path, and the description of what `msgspec` has refused in the section `name` ("": the file).
+
+    `section_of`: for each key of the file, the heading below which it belongs.
+    """
     what, _, where = str(error).rpartition(" - at `$") if " - at `$" in str(error) else (str(error), "", "")
     keys = [name] if name else []
     kind: inspect.Type = inspect.type_info(form)
@@ -45,13 +51,18 @@ def value_mistake(error: msgspec.ValidationError, raw: Any, form: type, name: st
     if what.startswith("Object contains unknown field"):
         unknown = next(key for key in raw if key not in _fields(kind))
         hint = suggestion(unknown, _fields(kind))
+        heading = (section_of or {}).get(unknown)
         if keys:
+            hint = f"it belongs in {heading}" if heading else hint
             return [*keys, unknown], f"unknown key {unknown[:40]!r} in [{'.'.join(keys)}]; {hint}"
         if isinstance(raw[unknown], dict):
             return [unknown], f"unknown section [{unknown[:40]}]; {hint}"
-        return [unknown], f"the key {unknown[:40]!r} must stand below the heading of its section, such as [network]"
+        if heading:
+            return [unknown], f"the key {unknown!r} must stand below the heading of its section, {heading}"
+        return [unknown], f"unknown key {unknown[:40]!r}, outside of any section; see openmosix.toml(5)"
     shown = json.dumps(raw, default=str, ensure_ascii=False)[:80]
-    return keys, f"{'.'.join(keys)} must be {_expected(kind)}, not {shown}"
+    unit = next((f" ({words})" for suffix, words in _UNITS.items() if keys and keys[-1].endswith(suffix)), "")
+    return keys, f"{'.'.join(keys)} must be {_expected(kind)}{unit}, not {shown}"
 
 
 def line_of(text: str, keys: Sequence[str]) -> int:
@@ -89,7 +100,7 @@ def _expected(kind: inspect.Type) -> str:
             return "true or false"
         case inspect.IntType() | inspect.FloatType():
             limits = ((">", kind.gt), (">=", kind.ge), ("<", kind.lt), ("<=", kind.le))
-            bounds = " and ".join(f"{sign} {bound:g}" for sign, bound in limits if bound is not None)
+            bounds = " and ".join(f"{sign} {bound:.12g}" for sign, bound in limits if bound is not None)
             return f"{'a whole number' if isinstance(kind, inspect.IntType) else 'a number'} {bounds}".strip()
         case inspect.LiteralType():
             return "one of " + ", ".join(json.dumps(value) for value in kind.values)

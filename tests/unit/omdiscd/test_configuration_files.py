@@ -121,6 +121,8 @@ def test_an_openmosix_config_of_too_many_lines_is_refused():
         (b"[network.more]\n", "line 1: unknown key 'more' in [network]"),
         (b"[[network]]\n", "line 1: network must be a section"),
         (b"seeds = []\n", "line 1: the key 'seeds' must stand below the heading of its section"),
+        (b"lend = true\n", "line 1: the key 'lend' must stand below the heading of its section, [balancing]"),
+        (b"[network]\nlend = true\n", "line 2: unknown key 'lend' in [network]; it belongs in [balancing]"),
         (b"[network]\nseeds = ['10.77.0.999']", "line 2: network.seeds: '10.77.0.999' is neither"),
         (b"[network]\nseeds = ['a, b']", "line 2: network.seeds: 'a, b' is neither"),
         (b"[network]\nseeds = [1]", "line 2: network.seeds must be a list"),
