@@ -24,6 +24,7 @@ from migrated.probe.status import (
 )
 from omprotocol.reason import NO_REASON, Reason
 
+_FLAGS, _FORKED_WITHOUT_EXEC = 6, 0x40  # the field of /proc/PID/stat, and PF_FORKNOEXEC
 IN_VFORK = Why.IN_VFORK()
 """openMosix's keyword for a shared address space.  Here it means that a vforked child has not yet called execve."""
 PROXY_CHILD_NAME = "om-children"
@@ -153,6 +154,13 @@ def only_waits_for(pid: int, pids: Container[int]) -> bool:
                 break
             if (pid := found[0]) in pids:
                 return True
+    return False
+
+
+def is_forked_worker(pid: int) -> bool:
+    """Whether the process runs its parent's program, and that parent does more than wait for it."""
+    with contextlib.suppress(ProcessVanished):
+        return bool(int(stat_fields(pid)[_FLAGS]) & _FORKED_WITHOUT_EXEC) and not only_waits_for(parent_of(pid), [pid])
     return False
 
 

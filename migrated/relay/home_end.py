@@ -158,9 +158,9 @@ class HomeRelay:
 
     @property
     def would_take_others_input(self) -> bool:
-        """Whether this pipe cannot be read on demand, although another process may read it while the body runs."""
+        """Whether this pipe cannot be read on demand, although another process has it open for reading."""
         is_at_end = self.has_no_writer and not unread_bytes(self.fd)
-        return self.inward and not (self.is_shared or is_at_end or self._is_body_sole_reader())
+        return self.inward and bool(self._readers) and not (self.is_shared or is_at_end)
 
     @property
     def must_not_read_ahead(self) -> bool:

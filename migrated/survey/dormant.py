@@ -16,7 +16,7 @@ from migrated.linux.procfs import fdinfo_lines
 from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.fds import SET, SIGNALS, Descriptor
 from migrated.probe.status import ProcessStatus
-from migrated.probe.tree import internal_pipes
+from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.check import Tables
 
@@ -40,7 +40,7 @@ def dormant_numbers(root: ProcessStatus, tables: Tables, is_refused: Callable[[D
     def must_stay(entry: Descriptor) -> bool:
         if entry.kind in _SOCKETS:
             return entry.fd in of_parents_loop or bool(is_refused(entry))
-        if entry.kind == "pipe":
+        if entry.kind in PIPES:
             return entry.key in unsplit_pipes or _is_polled(entry)
         return entry.kind in ("anon", "device", "master") and entry.target != SIGNALS
 

@@ -51,7 +51,7 @@ class HomePipes(HomeSide):
         relays = self.home.relays
         for relay in relays.of(*PIPES):
             relay.inspect_pipe(relays.other_ends.get(relay.descriptor.key, []))
-            if not relay.is_fifo and relay.would_take_others_input:
+            if relay.would_take_others_input:
                 raise CannotMove(self.home.pid, [Why.POLLED_PIPE(fd=relay.descriptor.fd)])
         self._packet_pipes = PacketPipes(packet_pipes_at_home(self.home.tree))
         yield

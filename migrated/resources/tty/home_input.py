@@ -1,8 +1,8 @@
 """Reads the home terminal for a foreground job that is away.  Input may be for the job, its pager or the shell.
 
 A body that is blocked reading gets input at once.  Any other body may be polling, so it gets what no other process has
-read after a moment, unless the job has a pager or is a pool's worker.  Input that is unread when the body ends is put
-back.
+read after a moment, unless the job has a pager or is a worker of a process at home.  Input that is unread when the body
+ends is put back.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from functools import partial
 from migrated.core.reasons.staying import Why
 from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import kernel_device
+from migrated.probe.relatives import is_forked_worker
 from migrated.relay.ends import Sink, hung_up
 from migrated.relay.messages import EndOfInput
 from migrated.relay.reopen import reopen_nonblocking
@@ -120,7 +121,7 @@ class HomeTerminal(HomeSide):
         yield
 
     def _is_worker(self) -> bool:
-        return self.home.worker.shares_semaphores
+        return self.home.worker.shares_semaphores or is_forked_worker(self.home.pid)
 
     def resume(self) -> None:
         relay = self.home.relays.terminal

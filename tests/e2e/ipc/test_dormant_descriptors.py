@@ -20,6 +20,21 @@ EVENT_LOOP = (
     "libc.inotify_add_watch(watches := libc.inotify_init(), folder.encode(), 0x100)"
 )
 RESULTS_PIPE = "results, writer = os.pipe2(os.O_NONBLOCK); os.write(writer, b'onetwo'); os.close(writer)"
+FIFO = "os.mkfifo(path := f'/tmp/requests-{os.getpid()}'); "
+INPUTS = {
+    "polled FIFO": FIFO + "source = os.open(path, os.O_NONBLOCK); sink = os.open(path, os.O_WRONLY)",
+    "FIFO": FIFO + "os.set_blocking(source := os.open(path, os.O_NONBLOCK), True); sink = os.open(path, os.O_WRONLY)",
+    "FIFO for both": FIFO + "source = os.open(path, os.O_RDWR | os.O_NONBLOCK); sink = os.dup(source)",
+    "pipe": "source, sink = os.pipe()",
+    "unix datagrams": "source, sink = (one.detach() for one in socket.socketpair(type=2 | os.O_NONBLOCK))",
+    "polled unix stream": "source, sink = (one.detach() for one in socket.socketpair(type=1 | os.O_NONBLOCK))",
+    "polled TCP": "source, sink = (one.detach() for one in connected_pair('127.0.0.1')); os.set_blocking(source, 0)",
+    "UDP": "a, b = socket.socket(type=2), socket.socket(type=2); a.bind(('127.0.0.1', 0)); "
+    "b.connect(a.getsockname()); source, sink = a.detach(), b.detach()",
+    "terminal": "sink, source = os.openpty()",
+}
+"""Each opens the descriptor `source`, and `sink` to feed it."""
+FORK_IDLE_WORKER = "os.fork() or (os.close(0), os.close(sink), libc.pause())"
 DESCRIPTORS = (
     "[(os.readlink(f'/proc/self/fd/{fd}'), fcntl.fcntl(fd, fcntl.F_GETFL), os.get_inheritable(fd)) "
     "for fd in range(counter, watches + 1)]"
@@ -83,6 +98,18 @@ def test_a_worker_takes_nothing_from_a_non_blocking_pipe_that_its_parent_reads(h
         assert job.ask("os.read(results, 9)") == "b'onetwo'"
 
 
+@pytest.mark.parametrize("kind", [name if "FIFO" in name else slow(name) for name in INPUTS])
+def test_an_idle_worker_leaves_inherited_input_to_its_parent(home: Node, kind: str) -> None:
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as parent:
+        assert ask(parent, f"import time; {INPUTS[kind]}; 0") == "0"
+        home.run(["migrate", worker := ask(parent, FORK_IDLE_WORKER), "2"])
+        for _ in range(2):  # a relay would have taken the request long before the parent looks
+            ask(parent, r"os.write(sink, b'request\n'); time.sleep(0.3)")
+            assert ask(parent, "select.select([source], [], [], 5)[0] and os.read(source, 99)") == r"b'request\n'"
+        assert home.path_of(f"/run/openmosix/hpc/pid/{worker}/where").read_text() == "2\n"
+        ask(parent, f"os.kill({worker}, 9); os.wait()")
+
+
 def test_a_worker_reads_such_a_pipe_at_home(home: Node) -> None:
     with family(home, "pipe", RESULTS_PIPE) as job:
         assert not job.move("2")
@@ -90,10 +117,15 @@ def test_a_worker_reads_such_a_pipe_at_home(home: Node) -> None:
         assert job.ask("os.read(results, 9)") == "b'two'"
 
 
+def test_a_polled_fifo_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
+    with family(home, "pipe", INPUTS["polled FIFO"]) as job:
+        job.ask("os.dup2(source, 50); os.close(source); os.close(sink)")
+        assert "descriptor 50 is a non-blocking or packet-mode pipe that others read too" in job.move("2")
+
+
 def test_such_a_pipe_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
-    """The thread stands for a parent that does more than wait for this worker."""
-    reader = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
-    with family(home, "pipe", f"{RESULTS_PIPE}; {reader}") as job:
+    """The parent only waits now, but may read when the worker has ended."""
+    with family(home, "pipe", RESULTS_PIPE) as job:
         job.ask("os.dup2(results, 50); os.close(results)")
         assert "descriptor 50 is a non-blocking or packet-mode pipe that others read too" in job.move("2")
         assert job.ask("os.read(50, 9)") == "b'onetwo'"
