@@ -7,7 +7,8 @@ children.  A larger one is formed in two cases:
 * Processes share memory or pass much data.  Their nearest common ancestor is then the root, unless that would take
   unrelated work along.
 
-Any other process with children is a launcher.  It stays, and its children leave by themselves.
+Any other process with children is a launcher.  It stays, and its children leave by themselves.  A launcher that is part
+of a subtree comes home before it starts another process, since that process has not been weighed.
 """
 
 from __future__ import annotations
@@ -144,6 +145,10 @@ class Forest:
             return False
         others = [self._demand(one) for one in self.members(pid)[1:]]
         return all(demand < WORKING for demand in others) and sum(others) <= ASSISTANCE * own
+
+    def is_launcher(self, pid: int) -> bool:
+        """Whether the process does little itself, and less than its descendants."""
+        return self._demand(pid) < min(WORKING, sum(map(self._demand, self.members(pid)[1:])))
 
     def _ancestors_of_linked(self, largest_share: float) -> Iterator[int]:
         links = [*(_Link(ends, self._is_heavy(ends)) for ends in self._pipes), *self._shared_memory()]

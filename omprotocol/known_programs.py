@@ -63,7 +63,8 @@ class ProgramProfile(NamedTuple):
     imports_modules: bool = False
     """It reads many modules when it starts, and runs the one that follows -m."""
     serves_terminal: bool = False
-    """If it has a terminal, it is a part of a login session and no job."""
+    """If it has a terminal, it is a part of a login session and no job.  A shell is so only if it is interactive."""
+    is_shell: bool = False
 
 
 UNKNOWN: Final = ProgramProfile()
@@ -72,9 +73,8 @@ COMPILATION: Final = ProgramProfile(keeps_name=True, opens_fifos=False, replaces
 
 _GCC: Final = ("cc", "c++", "gcc", "g++", "gfortran")
 _COMPILERS: Final = (*_GCC, "clang", "clang++", "rustc")
-SHELLS: Final = frozenset(
-    {"bash", "sh", "dash", "zsh", "fish", "ksh", "csh", "tcsh", "login", "su", "sudo", "tmux", "screen"}
-)
+_COMMAND_SHELLS: Final = ("bash", "sh", "dash", "zsh", "fish", "ksh", "csh", "tcsh")
+SHELLS: Final = frozenset({*_COMMAND_SHELLS, "login", "su", "sudo", "tmux", "screen"})
 PLACED_AT_FIRST: Final = (*_COMPILERS, "javac")
 """The commands that a new node places before it has learned anything."""
 COMPILER_FILES: Final = (
@@ -142,6 +142,7 @@ _ROWS: Final = (
     _interpreters("bash", b"-o", b"-O"),
     _interpreters("lua|luajit|dotnet|mono|R|octave|octave-cli|guile|awk|gawk|mawk|sh|dash|zsh|tclsh"),
     ("|".join(SHELLS), ProgramProfile(serves_terminal=True)),
+    ("|".join(_COMMAND_SHELLS), ProgramProfile(is_shell=True)),
 )
 """A pattern for the last components of a program's path, and its facts.  A program has those of all its rows."""
 

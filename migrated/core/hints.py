@@ -20,7 +20,7 @@ class Hints(msgspec.Struct, frozen=True):
     `locked` and the decay of its statistics are set by its user.  `with_children`, for a move home: restore the
     children that it has forked away in place too, or leave the tree where it is.  `is_urgent`: it could use
     up its node's memory if it ran on during the move.  `asked_cpus`, `asked_bytes`: its share of what its Slurm job
-    has asked for.
+    has asked for.  `launchers`: the members of its tree that must come home before they start another process.
     """
 
     ask_id: Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)] = 0
@@ -35,6 +35,7 @@ class Hints(msgspec.Struct, frozen=True):
     is_urgent: bool = False
     asked_cpus: Annotated[int, msgspec.Meta(ge=0, le=1 << 30)] = 0
     asked_bytes: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    launchers: Annotated[tuple[int, ...], msgspec.Meta(max_length=64)] = ()
 
 
 NO_HINTS = Hints()

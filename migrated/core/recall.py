@@ -59,6 +59,8 @@ class Cause(enum.StrEnum):
     """The name is the label of the dormant memory, as for SHARED_VALUES."""
     SHARED_VALUES = "shared-values"
     """Only the shims of an earlier release report it."""
+    NEXT_COMMAND = "next-command"
+    """Only for a process in `Hints.launchers`, whose command is the name."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -120,6 +122,7 @@ RULES: Final = {
     Cause.NEW_NAME: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.SHARED_MEMORY: RecallRule("it was about to use {name}", needs_place=True),
     Cause.SHARED_VALUES: RecallRule("it made too many reads and writes of values in {name}", needs_place=True),
+    Cause.NEXT_COMMAND: RecallRule("{name}, which had left with its children, was about to start another", RUNS_AWAY),
     Cause.SHARED_WATCH: RecallRule(
         "it was about to watch with epoll a descriptor that a process at home shares",
         RUNS_AWAY,

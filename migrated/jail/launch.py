@@ -99,6 +99,7 @@ def launch(
     heard: bool,
     stats: bool,
     polls: bool = False,
+    forks: bool = False,
     watched_fds: Sequence[int] = (),
     watched_memory: Sequence[Run] = (),
     lazy_pages: bool = False,
@@ -107,7 +108,7 @@ def launch(
 
     The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
     guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
-    for `stats` and `polls`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
+    for `stats`, `polls` and `forks`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -137,7 +138,7 @@ def launch(
         )
         is_at_home = spec.is_local_guest
         intercepted = filter_program(
-            members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home, may_exec=spec.may_exec
+            members, future_pids, stats=stats, polls=polls, forks=forks, is_at_home=is_at_home, may_exec=spec.may_exec
         )
         watches = watching(watched_fds) + watching_memory(watched_memory)
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted

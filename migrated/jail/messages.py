@@ -40,6 +40,8 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     watched_memory: list[Run] = []
     """See `JailNeeds`."""
     lazy_pages: bool = False
+    forks: bool = False
+    """See `filter_program`."""
 
 
 class ReleaseBody(_Request, frozen=True, tag="go"):

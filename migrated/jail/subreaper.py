@@ -253,6 +253,7 @@ class Subreaper:
             heard=request.heard,
             stats=request.stats,
             polls=request.polls,
+            forks=request.forks,
             watched_fds=request.watched_fds,
             watched_memory=request.watched_memory,
             lazy_pages=request.lazy_pages,

@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
 from migrated.core import syscall_filter, syscall_table
+from migrated.core.fork_rules import intercepting_forks
 from migrated.core.syscall_rules import Recall, verdicts
 from migrated.linux import syscalls
 
@@ -84,8 +85,9 @@ def filter_program(
     polls: bool = False,
     is_at_home: bool = False,
     may_exec: bool = True,
+    forks: bool = False,
 ) -> bytes:
-    """Build the filter.  With `stats` it intercepts STATS too, and with `polls` POLLS.
+    """Build the filter.  With `stats` it intercepts STATS too, with `polls` POLLS, and with `forks` every fork.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
     threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
@@ -97,6 +99,7 @@ def filter_program(
         syscall_table.LOCAL_OPTION: is_at_home,
     }
     entries = syscall_table.entry_for if may_exec else syscall_table.entry_without_exec_for
+    entries = intercepting_forks(entries) if forks else entries
     return syscall_filter.compile_filter(
         members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home, entries=entries
     )

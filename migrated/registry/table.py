@@ -2,7 +2,8 @@
 
 Where the order matters:
 
-* `dormant_memory` and `dormant` first: no other kind may answer a call on a placeholder.
+* `launchers` first: it answers no call, and must see each fork before another kind lets that run.
+* `dormant_memory` and `dormant` next: no other kind may answer a call on a placeholder.
 * `counters` before `pipes` and `locks`, which would take its intercepted calls.
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
@@ -26,6 +27,7 @@ from migrated.resources.files.kind import FILES
 from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
+from migrated.resources.launchers.kind import LAUNCHERS
 from migrated.resources.locks.kind import LOCKS
 from migrated.resources.mappings.kind import MAPPINGS
 from migrated.resources.merging.kind import MERGING
@@ -40,6 +42,7 @@ from migrated.resources.tty.kind import TERMINALS
 from migrated.resources.unix.kind import UNIX
 
 RESOURCES: Final = (
+    LAUNCHERS,
     DORMANT_MEMORY,
     DORMANT,
     SIGNALS,

@@ -132,6 +132,12 @@ class ProcessFactsOfHere:
         """True for a process of another node."""
         return pid in self._guests
 
+    def launchers(self, root: int) -> tuple[int, ...]:
+        """The members of a subtree whose later children must not start away.  A script is one even while it is busy."""
+        is_script = profile_of(self._sampler.command_of(root)).is_shell
+        members = self.forest.members(root)[:MEMBERS_MAX]
+        return tuple(pid for pid in members if (is_script and pid == root) or self.forest.is_launcher(pid))
+
     def new_guests(self) -> list[GuestHere]:
         """The guests that have arrived since the last call."""
         before = self._guests

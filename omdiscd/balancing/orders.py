@@ -140,6 +140,7 @@ class Orders:
             else:
                 for member in command.descendants:
                     await self._migration.holds.resume(member)
+                hints = msgspec.structs.replace(hints, launchers=self._facts.launchers(pid))
                 report = dict(await self._migration.move(pid, command.node, note_progress, hints))
         except (MosixError, OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__

@@ -44,6 +44,7 @@ _AFTER_RECALL: Final = {
     Cause.ORPHANS: "Let it wait for the processes that it starts.",
     Cause.EXECUTED: "Run that file only after the job that writes it has ended.",
     Cause.MOUNTS: PASSING,
+    Cause.NEXT_COMMAND: "Nothing needs to be done: its next command can leave in turn.",
     Cause.NO_POINT: _UPGRADE,
     Cause.NEW_TERMINAL: _UPGRADE,
 }

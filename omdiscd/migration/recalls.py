@@ -18,6 +18,8 @@ REST_S = 60.0
 """The time at home after the first recall; it doubles with each further one."""
 SEMAPHORE_REST_S = 1.0
 """The same if the process can move again after what it came home for."""
+PAID_OFF_S = 5.0
+"""If a script's next command comes so long after the end of its last rest, the move has paid, and was no mistake."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
 SENT_HOME = {
@@ -56,7 +58,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
 
         A placed job is recalled for much that a moved job can do, such as taking a lock or using the network.
         """
-        causes = Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS, *SENT_HOME
+        causes = Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS, Cause.NEXT_COMMAND, *SENT_HOME
         return self.was_placed or self.is_for_semaphore or self.cause in causes
 
 
@@ -88,6 +90,8 @@ class Recalls:
         order = _as_order(why)
         self.note_program(program, order, now, pid)
         before = self._last.pop((pid, start_ticks), None)
+        if order.cause == Cause.NEXT_COMMAND and before is not None and now > before.until + PAID_OFF_S:
+            before = None
         least_s = SEMAPHORE_REST_S if order.can_move_again else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
         self._last[pid, start_ticks] = _Recall(order.reason, now, rest_s)

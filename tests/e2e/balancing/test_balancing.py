@@ -20,7 +20,8 @@ from migrated.wire.request_socket import send_request
 from migrated.wire.requests import ShimStatus, StatusRequest
 from omlab.cluster import Cluster
 from omlab.node import Node
-from omlab.process import NodeProcess
+from omlab.node_root import ORDINARY_HOME
+from omlab.process import PIPE, NodeProcess
 from omprotocol.control import request
 from omprotocol.paths import Paths
 from tests.e2e.conftest import PYTHON, ask, migrate, start
@@ -46,6 +47,14 @@ for worker in workers:
     worker.start()
 print(*(worker.pid for worker in workers), flush=True)
 input()
+"""
+SCRIPT = """
+pipeline() { python3 -ISc "
+import os
+while not os.path.exists('$1.$$'): os.write(1, os.urandom(1 << 16))" | gzip -1 >/dev/null; }
+pipeline first
+sh -c 'echo $$ $(grep Seccomp: /proc/$$/status); read go'
+pipeline second
 """
 
 
@@ -168,6 +177,25 @@ def test_one_of_two_jobs_with_children_moves_once_and_as_a_whole(small: Cluster,
         home.wait_for(has_been_judged, "some work on the host", SPREAD_S)
         (move,) = moves()
         assert (move["to_node"], 1 + len(_status(home, move["pid"]).members)) == (2, members)
+
+
+@pytest.mark.parametrize("shell", ["dash", pytest.param("bash", marks=pytest.mark.slow)])
+def test_a_script_leaves_for_each_pipeline_and_starts_its_next_command_at_home(small: Cluster, shell: str) -> None:
+    home = small.nodes[1]
+    with ExitStack() as ends:
+        ends.enter_context(home.popen(["nomig", PYTHON, "-c", SPIN], user="om"))
+        script = ends.enter_context(home.popen([shell, "-c", SCRIPT], user="om", stdin=PIPE, stdout=PIPE))
+        home.wait_for(lambda: _nodes_of(home, [script.pid]) == [2], "the first pipeline away", SPREAD_S)
+        home.path_of(f"{ORDINARY_HOME}/first.{script.pid}").touch()
+        pid, _, has_filter = script.stdout.readline().split()
+        assert has_filter == b"0"
+        assert f"PPid:\t{script.pid}\n" in home.path_of(f"/proc/{int(pid)}/status").read_text()
+
+        home.wait_for(lambda: _nodes_of(home, [script.pid]) == [0], "the report of the return")
+        script.stdin.write(b"\n")
+        home.wait_for(lambda: _nodes_of(home, [script.pid]) == [2], "the second pipeline away", SPREAD_S)
+        home.path_of(f"{ORDINARY_HOME}/second.{script.pid}").touch()
+        assert script.wait() == 0
 
 
 def _reported_descendants(home: Node, root: NodeProcess) -> set[int]:

@@ -58,6 +58,11 @@ def test_the_smallest_subtree_that_keeps_heavy_links_inside_is_chosen(name: str)
     assert sorted(Forest(parents, active).subtrees().values()) == expected
 
 
+def test_a_launcher_does_little_and_less_than_its_descendants() -> None:
+    script = Forest({2: 1, 3: 2, 4: 2, 5: 3, 6: 4}, {2: LIGHT, 4: BUSY, 5: BUSY})
+    assert list(filter(script.is_launcher, script.members(2))) == [2, 3]
+
+
 def test_stages_are_judged_apart_if_their_pipeline_cannot_leave_or_is_the_whole_load() -> None:
     forest, apart = Forest(SIBLINGS, PIPELINE), {3: [3], 4: [4]}
     assert forest.subtrees(must_stay=lambda pid: pid == 2) == apart

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from migrated.core.recall import Cause
 from omdiscd.io.program_keys import program_key, program_of
 from omdiscd.migration.recalls import LONGEST_REST_S, REST_S, RecallOrder, Recalls
 
@@ -16,6 +17,15 @@ WHY = "it was about to map /data/db-shm, which another process uses"
 def key(line, uid=1000):
     command, *arguments = line.split()
     return program_key(uid, command, {command}, [word.encode() for word in arguments])
+
+
+@pytest.mark.parametrize(("apart_s", "rest_s"), [(30.0, 1), (2.0, 8)], ids=["long pipelines", "a loop of commands"])
+def test_a_script_rests_longer_only_if_its_moves_do_not_pay(apart_s, rest_s):
+    recalls = Recalls()
+    for turn in range(4):
+        recalls.note(7, 1, RecallOrder("words", 7, Cause.NEXT_COMMAND), turn * apart_s, "script")
+    assert recalls.rest(7, 1, 3 * apart_s, "script").details == {"rest_s": rest_s}
+    assert recalls.rest(8, 1, 3 * apart_s, "script") == ""
 
 
 def test_other_runs_stay_for_a_while_and_are_told_why():

@@ -1,0 +1,26 @@
+"""The rules by which a jail's filter also intercepts every call that starts a process.  Pure."""
+
+from __future__ import annotations
+
+import functools
+from typing import Final
+
+from migrated.core.syscall_filter import Entries
+from migrated.core.syscall_rules import ByArgument, Rule
+from migrated.core.syscall_table import EMULATED, numbers_of
+
+FORKS: Final = numbers_of("fork vfork clone clone3")
+CLONE_THREAD: Final = 0x10000
+
+
+@functools.cache
+def intercepting_forks(entries: Entries) -> Entries:
+    """The table `entries` with those rules.  Every table intercepts clone3(2) already."""
+
+    def entry_for(number: int) -> tuple[str, Rule]:
+        name, rule = entries(number)
+        if name == "clone":
+            return name, ByArgument(0, {(0,): EMULATED}, rule, mask=CLONE_THREAD)
+        return name, EMULATED if name in ("fork", "vfork") else rule
+
+    return entry_for
