@@ -11,7 +11,7 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NoReturn
 
 from omprotocol.at_home import come_home
@@ -53,7 +53,24 @@ class CommandParser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Raise a usage error, which ends the command with exit status 2."""
+        unknown = message.removeprefix("unrecognized arguments: ").split()
+        if unknown and unknown[0].startswith("-"):
+            message += self.near_option(unknown[0])
         raise MosixError("usage", f"{message} (see {self.prog} --help)", EXIT_USAGE)
+
+    def near_option(self, word: str) -> str:
+        """`did_you_mean` for a word that is none of the long options."""
+        options = [option for option in self._option_string_actions if option.startswith("--")]
+        return did_you_mean(word.partition("=")[0], options)
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """Such as "; did you mean doctor?", to append to a message.  Empty if no known word is near."""
+    import difflib  # would delay the start of every command
+
+    by_stem = {name.lstrip("-"): name for name in known}
+    near = difflib.get_close_matches(word.lstrip("-").lower(), by_stem, n=1, cutoff=0.7)
+    return f"; did you mean {by_stem[near[0]]}?" if near else ""
 
 
 def run(prog: str, body: Body, arguments: Sequence[str] | None = None) -> int:

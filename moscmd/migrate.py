@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from moscmd.checkpoints.program import save
-from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, printable, run
+from moscmd.command import EXIT_INTERRUPTED, CommandParser, did_you_mean, print_json, printable, run
 from moscmd.node_argument import FORMS, node_number
 from moscmd.node_argument import MAX_NODE as MAX_NODE
 from moscmd.progress_line import MB as MB
@@ -70,7 +70,8 @@ def _migrate(arguments: Sequence[str]) -> int:
         return _usage()
     options = parser().parse_intermixed_args(arguments)
     if not options.pid.isdecimal() or not 1 <= int(options.pid) <= MAX_PID:
-        return _usage()
+        _usage()
+        raise MosixError("usage", f"'{options.pid[:40]}' is not a PID; mps lists the processes.", EXIT_FAILED)
     pid = int(options.pid)
     progress = ProgressDisplay()
     try:
@@ -83,7 +84,8 @@ def _migrate(arguments: Sequence[str]) -> int:
             return _usage()
         if error.code == "no-such-host":
             _usage()
-            raise MosixError(error.code, error.message, EXIT_FAILED) from None
+            hint = did_you_mean(options.to, ("home", "balance", *AFTER_SAVE))
+            raise MosixError(error.code, error.message + hint, EXIT_FAILED) from None
         raise _as_original(error, pid) from None
     except KeyboardInterrupt:
         progress.clear()

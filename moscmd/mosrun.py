@@ -17,7 +17,7 @@ from typing import Any
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl.request import problems_of_nodes
-from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes, with_action_first
+from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, near_option, parse_wishes, with_action_first
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
@@ -237,6 +237,8 @@ def _choose(options: Wishes) -> int | None:
         try:
             nodes.append(node_number(host))
         except MosixError as error:
+            if (hint := near_option(f"-{host}")) and not options.is_forced and len(options.hosts) == 1 and not nodes:
+                raise MosixError("no-node", f"No node is called {host}, so the program was not started{hint}") from None
             refusals.append(error.message)
     candidates, problems = [], problems_of_nodes()
     for node in nodes:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from moscmd.command import did_you_mean
 from omprotocol.durations import in_seconds
 from omprotocol.errors import MosixError
 from omprotocol.node_names import is_host, parse_number
@@ -18,6 +19,10 @@ from omprotocol.node_names import is_host, parse_number
 EXIT_OWN_FAULT = 125
 MAX_NODE = 65535
 MAX_LISTED = 4096
+LONG_OPTIONS = (
+    "--wide", "--checkpoint", "--every", "--restart", "--force", "--new-input", "--inspect", "--list", "--json",
+    "--node", "--mpi", "--no-io-uring", "--portable", "--no-recovery", "--inexact-recovery", "--help", "--version",
+)  # fmt: skip
 _OPTIONS = re.compile(r"[hHFlLkcCiInNsSfeErRzZ]+|[dDtT][0-9]+")
 _RANGE = re.compile(r"(?:[0-9]+|0[xX][0-9a-fA-F]+)-(?:[0-9]*|0[xX][0-9a-fA-F]+)")
 
@@ -112,7 +117,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
                 position += 1
             _custom_decay(result, letter.lower(), rest)
         elif rest:
-            raise usage(f"unknown option {word}; give one option per argument, and --node before a name like this")
+            advice = "" if letter == "-" else "; give one option per argument, and --node before a name like this"
+            raise usage(f"unknown option {word}{near_option(word) or advice}")
         elif letter in "hH":
             _require_no_placement(result)
             result.is_home = True
@@ -171,6 +177,11 @@ def node_list(text: str) -> list[int]:
 def interval(text: str) -> int:
     """The value of --every, in seconds. Raises MosixError `usage`."""
     return _duration(text, "--every", 999_999)
+
+
+def near_option(word: str) -> str:
+    """A hint to append to a message, if `word` is nearly one of the long options."""
+    return "" if word in LONG_OPTIONS else did_you_mean(word.partition("=")[0], LONG_OPTIONS)
 
 
 def usage(why: str) -> MosixError:

@@ -60,6 +60,7 @@ from omdiscd.placement.service import PlacementService
 from omdiscd.power.service import KeepAwake
 from omdiscd.services.administration import Administration
 from omdiscd.services.cache_upkeep import CacheUpkeep
+from omdiscd.services.closed_ports import ClosedPorts
 from omdiscd.services.cluster_files import ClusterFiles
 from omdiscd.services.cluster_verbs import ClusterVerbs
 from omdiscd.services.kept_digests import KeptDigests
@@ -144,7 +145,8 @@ class Daemon:
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
             refused := RefusedUsers(self.node, migration.refusal_of_user),
-            directory := NodeDirectory(self.node, migration, migration.obstacle_to_any, recorder, refused),
+            closed := ClosedPorts(self.node, migration.guest_ports),
+            directory := NodeDirectory(self.node, migration, migration.obstacle_to_any, recorder, refused, closed),
             Inviting(self.node, settings, migration.guest_ports),
             joining := Joining(self.node, settings, Restart(reread, self._restart)),
             Removing(self.node, settings, node_key, remembering.store_for, self._restart),
@@ -196,6 +198,7 @@ class Daemon:
                 balancing.why_jobs_stay,
             )
         )
+        self._directory = directory
         self._settings = settings
         self._reread = reread
         self._stop = asyncio.Event()
@@ -262,7 +265,12 @@ class Daemon:
     async def _reload(self) -> bool:
         """Reread the settings and the node's profile. If they changed, restart and return True. Raises MosixError."""
         self.control.admin_gid = await asyncio.to_thread(admin_group_id)
-        settings = await asyncio.to_thread(self._reread)  # resolves host names
+        try:
+            settings = await asyncio.to_thread(self._reread)  # resolves host names
+        except MosixError as error:
+            self._directory.reload_error = error.message
+            raise
+        self._directory.reload_error = ""
         profile, _ = await asyncio.to_thread(_own_profile, settings.config, self.node.paths)
         if settings == self._settings and profile == self.node.profile_of(self.node.number):
             return False

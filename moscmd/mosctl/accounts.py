@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from moscmd.command import print_json, printable
+from moscmd.mosctl.question import agrees, is_on_terminal
 from moscmd.setpe_daemon import STARTING_S
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, MosixError
@@ -20,7 +21,8 @@ _LOOK_S: Final = 0.2
 _PERMITS: Final = """\
 A job keeps its uid on another node, so these accounts run no jobs on each other's machines unless you accept this:
 each can signal and kill the other's jobs on its machine, read and change their memory, and through such a job
-read and change all of the other's files. The names are added to accept_other_accounts on the nodes of both."""
+read and change all of the other's files. The names are added to accept_other_accounts on the nodes of both.
+The safe way is to give each person one uid on all nodes instead; see docs/admin/office.md."""
 Accounts = dict[str, Any]
 """The result of `cluster.accounts`."""
 
@@ -50,7 +52,7 @@ def settle(*, accepts: bool, as_json: bool) -> Accounts:
     if not (wanted := [_key(one) for one in refused(found) if not one["obstacle"]]):
         return found
     say(_PERMITS)
-    if not accepts and (as_json or not _agrees()):
+    if not accepts and (as_json or not (is_on_terminal() and sys.stdout.isatty() and agrees("Accept?"))):
         say(f"Not accepted. To accept it later, run 'mosctl accounts {OPTION}' as root.")
         return found
 
@@ -73,13 +75,6 @@ def refused(found: Accounts) -> list[dict[str, Any]]:
 
 def _key(shared: dict[str, Any]) -> dict[str, Any]:
     return {name: shared[name] for name in ("uid", "name", "node", "other")}
-
-
-def _agrees() -> bool:
-    if not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
-        return False
-    print("Accept? [y/N] ", end="", flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def _look(is_final: Callable[[Accounts], bool], timeout_s: float) -> Accounts:

@@ -1,6 +1,6 @@
 """The command `mosctl`: shows and changes the settings of a node.
 
-This module has the table of subcommands and the dispatch. The `mosctl_*` modules implement the subcommands.
+This module has the table of subcommands and the dispatch. The other modules of the package implement them.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from moscmd.command import CommandParser, run
+from moscmd.command import CommandParser, did_you_mean, run
 from moscmd.mosctl.extras import config_show, decisions, explain, recover
+from moscmd.mosctl.nodes import nodes
 from moscmd.mosctl.nproc import nproc
 from moscmd.mosctl.queries import getdecay, gettune, getyard, query, whois
 from moscmd.mosctl.report import report
@@ -18,7 +19,7 @@ from moscmd.mosctl.request import node_number
 from moscmd.mosctl.setters import setdecay, setspeed, setyard
 from moscmd.mosctl.switches import evacuate, start, switch, undrain
 from moscmd.node_argument import FORMS
-from omprotocol.errors import EXIT_FAILED, EXIT_USAGE, MosixError
+from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 
 @dataclass(frozen=True)
@@ -78,6 +79,14 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     "undrain": Subcommand("", 0, 0, "accept guests again after drain", lambda i: undrain(i.node, i.as_json)),
     "stop": _evacuate("stop", "send guests away, bring local processes home, and move nothing until start"),
     "start": Subcommand("", 0, 0, "take part again after stop", lambda i: start(i.node, i.as_json)),
+    "lend": Subcommand(
+        "", 0, 0, "take guests only while nobody uses this machine, and at idle priority", lambda i: _lend(i, True)
+    ),
+    "nolend": Subcommand("", 0, 0, "take guests also while somebody uses this machine", lambda i: _lend(i, False)),
+    "nodes": Subcommand(
+        "", 0, 0, "a table of the nodes: name, state, load, free memory and guests", lambda i: _nodes(i), ("list",)
+    ),
+    "help": Subcommand("[COMMAND]", 0, 1, "list the commands, or describe one", lambda i: _help(i)),
     "getload": _query("getload", "load: 100 is one process on one standard processor"),
     "getspeed": _query("getspeed", "speed of a processor of the node", "speedof"),
     "status": _query("status", "up or down, the switches that are on, and why it cannot take guests", "stat"),
@@ -158,6 +167,9 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         "TOKEN|-", 1, 3, "make this machine a member of the cluster that gave TOKEN; - reads it from standard input",
         lambda i: _join(i),
     ),
+    "leave": Subcommand(
+        "", 0, 0, "empty this machine, and take it out of its cluster; it gets a new key", lambda i: _leave(i)
+    ),
     "accounts": Subcommand(
         "", 0, 0, "name the accounts that share a uid with one on another node, and offer to accept their jobs",
         lambda i: _accounts(i),
@@ -169,8 +181,8 @@ SUBCOMMANDS: dict[str, Subcommand] = {
 }  # fmt: skip
 ALIASES = {alias: name for name, subcommand in SUBCOMMANDS.items() for alias in subcommand.aliases}
 _BY_TASK = {
-    "every day": "status doctor explain nproc report recover",
-    "set up the cluster": "invite join remove accounts key config slurm-config slurm-update",
+    "every day": "nodes status doctor explain nproc report recover help",
+    "set up the cluster": "invite join leave remove lend nolend accounts key config slurm-config slurm-update",
     "take a node out of service": "drain undrain stop start expel bring",
     "choose what may move": "block noblock stay nostay lstay nolstay quiet noquiet mfs nomfs",
     "ask about a node": "whois isup getload getspeed getmem getfree getutil",
@@ -185,12 +197,14 @@ class _MosctlParser(CommandParser):
         rows = []
         for task, names in _BY_TASK.items():
             rows.append(f"\n{task}:\n")
-            for name in names.split():
-                subcommand = SUBCOMMANDS[name]
-                also = f" (also {', '.join(subcommand.aliases)})" if subcommand.aliases else ""
-                words = f"{name} {subcommand.arguments}".strip()
-                rows.append(f"  {words:<28s} {subcommand.summary}{also}\n")
+            rows += [f"  {_help_line(name)}\n" for name in names.split()]
         return super().format_help().replace(usage := self.format_usage(), usage + "".join(rows), 1)
+
+
+def _help_line(name: str) -> str:
+    subcommand = SUBCOMMANDS[name]
+    also = f" (also {', '.join(subcommand.aliases)})" if subcommand.aliases else ""
+    return f"{f'{name} {subcommand.arguments}':<28s} {subcommand.summary}{also}"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -203,7 +217,8 @@ def parser() -> CommandParser:
     arg_parser = _MosctlParser(
         "mosctl",
         "Show and change the settings of openMosix.",
-        """mosctl status            up, and which switches are on
+        """mosctl nodes             the nodes, with their state and load
+           mosctl status            up, and which switches are on
            mosctl doctor            what is wrong, and what to do about it
            mosctl invite            the command that joins a new machine
            mosctl getload 2         the load of node 2
@@ -234,9 +249,7 @@ def _mosctl(arguments: Sequence[str]) -> int:
         return EXIT_USAGE
     options = parser().parse_intermixed_args(_resolve_dashed_aliases(arguments))
     name = options.command.lower()
-    subcommand = SUBCOMMANDS.get(ALIASES.get(name, name))
-    if subcommand is None:
-        raise MosixError("no-such-option", f"No such option: '{options.command[:40]}' (see mosctl --help)", EXIT_FAILED)
+    subcommand = SUBCOMMANDS[_command_called(options.command)]
     words: list[str] = options.arguments
     if not subcommand.least <= len(words) <= subcommand.most:
         usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
@@ -246,9 +259,44 @@ def _mosctl(arguments: Sequence[str]) -> int:
     return subcommand.act(Invocation(words, node, *switches))
 
 
+def _command_called(word: str) -> str:
+    """The name of the subcommand for a name or an alias.  Raises MosixError."""
+    if (name := ALIASES.get(word.lower(), word.lower())) in SUBCOMMANDS:
+        return name
+    hint = did_you_mean(word, [*(alias for alias in ALIASES if not alias.startswith("-")), *SUBCOMMANDS])
+    raise MosixError("no-such-option", f"No such option: '{word[:40]}'{hint} (see mosctl --help)", EXIT_FAILED)
+
+
 def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
     # In openMosix, "-stay" and the like are subcommands. Replace them before argparse takes them for options.
     return [ALIASES.get(word.lower(), word) if word.startswith("-") else word for word in arguments]
+
+
+def _help(given: Invocation) -> int:
+    if given.words:
+        print(f"mosctl {_help_line(_command_called(given.words[0]))}\nThe details are in 'man mosctl'.")
+    else:
+        sys.stdout.write(parser().format_help())
+    return EXIT_OK
+
+
+def _nodes(given: Invocation) -> int:
+    _require_this_node(given)
+    return nodes(given.as_json)
+
+
+def _lend(given: Invocation, is_on: bool) -> int:
+    from moscmd.mosctl.lend import lend
+
+    _require_this_node(given)
+    return lend(is_on, given.as_json)
+
+
+def _leave(given: Invocation) -> int:
+    from moscmd.mosctl.leave import leave
+
+    _require_this_node(given)
+    return leave(given.as_json)
 
 
 def _nproc(given: Invocation) -> int:

@@ -15,6 +15,7 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl.doctor_trials import ANSWER_S, try_checkpoint, try_move, try_placement
+from moscmd.mosctl.firewall import PORT_CHECKS, firewall_advice
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 
@@ -86,6 +87,8 @@ def _print(findings: list[PlainFinding], failed: int) -> None:
         print(printable(subject))
         for finding in own:
             print(f"  {_LABELS[finding['state']]:<8s}{finding['check']:<14s}{printable(finding['text'])}")
+    if any(one["state"] == "failed" and one["check"] in PORT_CHECKS for one in findings):
+        print(*firewall_advice(), sep="\n")
     skipped = {finding["check"] for finding in findings if finding["state"] == "skipped"}
     if failed:
         print(f"{failed} check{'s' * (failed > 1)} failed.")

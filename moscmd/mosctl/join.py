@@ -1,11 +1,12 @@
 """`mosctl invite` and `mosctl join`: add a machine to the cluster.
 
-The daemons perform the exchange (`omdiscd/joining`). This module starts the local daemon if necessary, and waits until
-the new node sees the inviting node.
+The daemons perform the exchange (`omdiscd/joining`). This module starts the local daemon if necessary, waits until
+the new node sees the inviting node, and runs the doctor's checks between the two.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -15,6 +16,10 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl.accounts import settle
+from moscmd.mosctl.doctor_trials import ANSWER_S
+from moscmd.mosctl.firewall import PORT_CHECKS, firewall_advice
+from moscmd.mosctl.leave import require_consent, what_was_left
+from moscmd.mosctl.question import is_on_terminal
 from moscmd.mosctl.restarted_daemon import restarted_status
 from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
 from omprotocol import cluster_key
@@ -30,6 +35,8 @@ DEFAULT_VALIDITY = "15m"
 MEETING_S = scaled(8.0)
 """How long the restarted daemon may take to see the inviting node."""
 LOOK_S = 0.1
+_SETTLING_S = scaled(3.0)
+"""How long the inviting node may take to count the new node as up, which its checks need."""
 
 
 def invite(validity: str, as_json: bool) -> int:
@@ -50,14 +57,18 @@ def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> 
     """Join this machine to a cluster. Raises MosixError.
 
     `words` is the token, the whole line printed by `invite`, or "-" to read either from standard input.
-    `accepts_accounts`: see `mosctl_accounts.settle`.
+    `accepts_accounts`: see `accounts.settle`.
     """
     line = sys.stdin.readline(1024) if words == ["-"] else " ".join(words)
     token = JoinToken.parse(line.strip().removeprefix("mosctl join").strip())
     if os.geteuid() != 0:
         raise MosixError("permission", "Permission denied: only root may invite and join.", EXIT_REFUSED)
-    started_directly = not is_running() and _start_daemon(token)
-    joined = request("cluster.join", {"token": token.text(), "keep_interface": started_directly}, timeout_s=STARTING_S)
+    if words == ["-"] and sys.stderr.isatty() and not sys.stdin.isatty():
+        with contextlib.suppress(OSError):  # without a controlling terminal, nobody is asked
+            sys.stdin = open("/dev/tty")  # noqa: SIM115
+    joined = _exchange_token(token, may_ask=is_on_terminal() and not as_json)
+    if joined.get("left"):
+        print(what_was_left(joined), file=sys.stderr if as_json else sys.stdout, flush=True)
     changed: list[str] = joined["changed"]
     status, sees_inviter = _wait_for_inviter(joined["inviter"], joined["boot_id"])
     seeded = [] if sees_inviter else request("cluster.seed", {"address": token.address})["changed"]
@@ -69,17 +80,24 @@ def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> 
             f"This machine has the cluster key now, but does not hear {token.address}: probably a firewall drops UDP. "
             "'mosctl doctor' says which port to open; no new token is needed."
         )
+        print(*firewall_advice(), sep="\n", file=sys.stderr)
         raise MosixError("not-heard", message, EXIT_TIMEOUT)
+    failed = _failed_checks(joined["inviter"])
     if as_json:
         facts = {name: status[name] for name in ("node", "address", "key_fingerprint")}
         facts |= settle(accepts=accepts_accounts, as_json=True) | {"refused_users": _refusals_by(joined["inviter"])}
-        print_json("join", facts | {"inviter": joined["inviter"], "changed": changed})
+        facts |= {"inviter": joined["inviter"], "changed": changed, "left": joined.get("left", []), "failed": failed}
+        print_json("join", facts)
         return EXIT_OK
     if seeded:
         print(f"Multicast does not arrive here, so {token.address} was added to [network] seeds.")
     if changed:
         print(f"Wrote {', '.join(changed)}.")
     print(f"This machine is node {status['node']} of the cluster. 'mosctl doctor' checks that processes can move.")
+    for one in failed:
+        print(printable(f"The check '{one['check']}' of {one['subject']} has failed: {one['text']}."))
+    if any(one["check"] in PORT_CHECKS for one in failed):
+        print(*firewall_advice(), sep="\n")
     settle(accepts=accepts_accounts, as_json=False)
     refusals = _refusals_by(joined["inviter"])
     for why in refusals:
@@ -89,6 +107,31 @@ def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> 
     if request("admin.get")["settings"]["stopped"]:
         print("openMosix is stopped here, so it takes no part until you run 'mosctl start'.")
     return EXIT_OK
+
+
+def _exchange_token(token: JoinToken, *, may_ask: bool) -> dict[str, Any]:
+    """The result of `cluster.join`.  With `may_ask`, other members are left only if the user agrees."""
+    args = {"token": token.text(), "keep_interface": not is_running() and _start_daemon(token)}
+    try:
+        return request("cluster.join", args | {"keep_members": may_ask}, timeout_s=STARTING_S)
+    except MosixError as error:
+        if error.code == "no-invitation":
+            print(*firewall_advice(), sep="\n", file=sys.stderr)
+        if error.code != "has-members":
+            raise
+        require_consent(error.message)
+    return request("cluster.join", args, timeout_s=STARTING_S)
+
+
+def _failed_checks(inviter: int) -> list[dict[str, str]]:
+    """The doctor's failed checks of this machine, and of both directions between it and the inviting node."""
+    deadline = time.monotonic() + _SETTLING_S
+    while True:
+        findings = request("doctor", {"node": inviter}, timeout_s=ANSWER_S)["findings"]
+        failed = [one for one in findings if one["state"] == "failed" and one["check"] != "users"]  # see `settle`
+        if time.monotonic() > deadline or not any(one["check"] in PORT_CHECKS for one in failed):
+            return failed
+        time.sleep(LOOK_S)
 
 
 def _refusals_by(node: int) -> list[str]:

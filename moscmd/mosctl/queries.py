@@ -11,7 +11,7 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl.processor_speeds import nearest
-from moscmd.mosctl.request import admin_request, facts_of, node_number, problems_of_nodes
+from moscmd.mosctl.request import admin_request, ask_problems, facts_of, node_number, problems_of_nodes
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.node_names import parse_number
@@ -144,18 +144,21 @@ def _print_status(name: str, node: int, as_json: bool) -> int:
         words.append("drain")
     owner_active = why_blocked.get("owner_active", False)
     problem = problems_of_nodes().get(node, "") if name == "status" and is_up else ""
+    reload_error = ask_problems().get("reload_error", "") if name == "status" and node == 0 else ""
     if as_json:
         data: dict[str, Any] = {"node": node, "up": is_up, "answered": no_response is None, "flags": words}
         if name == "status":
             data |= {"problem": problem, "owner_active": owner_active}
         if name == "status" and node == 0:
-            data["daemon"] = request("status")
+            data |= {"daemon": request("status"), "reload_error": reload_error}
         print_json(name, data)
     elif name == "status":
         unable = f", but cannot take guests: {printable(problem).rstrip('.')}" if problem else ""
         print(",".join(["up" if is_up else "down", *words]) + unable + ".")
         if owner_active:
             print("Takes no guests now: its owner is using it ([balancing] lend).")
+        if reload_error:
+            print(f"The last reload has failed, so the earlier settings are in force: {printable(reload_error)}")
     elif no_response is None:
         print("yes" if is_up else "no")
     else:

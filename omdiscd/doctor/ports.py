@@ -26,6 +26,8 @@ from omprotocol.timeouts import scaled
 
 CONNECT_VERB = "doctor.connect"
 CONNECT_S = scaled(3.0)
+_MFS_START_S = scaled(8.0)
+"""How long after the daemon the MFS server may start.  `mosctl join` tests a daemon that has only just started."""
 _POLL_S = 0.2
 _Ports = Annotated[list[Port], msgspec.Meta(max_length=2)]
 _Form = TypeVar("_Form")
@@ -78,7 +80,7 @@ class PortTests:
 
     async def _until_listening(self, port: int) -> None:
         """Wait for the MFS server, which starts just after the daemon; its absence would look like a firewall."""
-        node, deadline = self._node, time.monotonic() + CONNECT_S
+        node, deadline = self._node, time.monotonic() + _MFS_START_S
         while await _connect(node.address, port, self._tls_to(node.number)) and time.monotonic() < deadline:
             await asyncio.sleep(_POLL_S)
 

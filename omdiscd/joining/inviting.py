@@ -24,6 +24,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
 from omdiscd.io.spare_ports import listen_on_first_free
 from omdiscd.joining.protocol import INVITER, KEY_VERB, TERMS_VERB, Terms, require_root
 from omprotocol.certificates import Identity, server_context
+from omprotocol.cluster_key import fingerprint
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.join_token import SECRET_BYTES, JoinToken
 from omprotocol.static_map import render_map
@@ -147,7 +148,10 @@ class Inviting:
             why = f"its node number, {number}, is in use by {holder}; use another address, or a static map (setpe)"
         else:
             table = numbering.table
-            return Terms(node.number, msgspec.to_builtins(node.config.network), render_map(table) if table else "")
+            network, members = msgspec.to_builtins(node.config.network), [one.node_id for one in node.known]
+            return Terms(
+                node.number, network, render_map(table) if table else "", fingerprint(self._settings.key), members
+            )
         raise MosixError("cannot-join", f"{address} cannot join: {why}. The token is still valid.", EXIT_REFUSED)
 
 

@@ -1,4 +1,4 @@
-"""The new machine's side of a join: the verbs `cluster.join` and `cluster.seed`.
+"""The new machine's side of a join: the verbs `cluster.join` and `cluster.seed`, and their reverse, `cluster.leave`.
 
 Adopts the cluster's key, map and network settings, then restarts the daemon. Settings that the administrator has
 written are never overwritten: a conflict refuses the join. A failed join changes no file.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 import json
 import logging
 import os
@@ -25,9 +26,12 @@ from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, ThisNode
 from omdiscd.configuration.config import SEEDS_MAX, NetworkSection
 from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.registry import Caller, Registry
+from omdiscd.core.known_nodes import KnownNode
 from omdiscd.io.interfaces import present_interfaces
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.joining.file_changes import FileChanges
+from omdiscd.joining.known_machines import known_machines
+from omdiscd.joining.lending_switch import LendingSwitch
 from omdiscd.joining.network_section import network_keys, with_network_keys
 from omdiscd.joining.protocol import (
     ADVISED_SETTINGS,
@@ -45,6 +49,7 @@ from omprotocol import cluster_key, peer
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError, PeerRefused, PeerUnreachable
 from omprotocol.join_token import JoinToken
+from omprotocol.node_lists import listed_nodes
 from omprotocol.routes import route_to
 from omprotocol.static_map import render_map
 
@@ -70,12 +75,15 @@ class Joining:
         self._settings = settings
         self._restart = restart
         self._shared_uids = SharedUids(node, restart.reread, restart.now)
+        self._lending_switch = LendingSwitch(node, restart.reread, restart.now)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
-        verbs.add("cluster.join", self._join, "owner")  # both handlers require root
+        verbs.add("cluster.join", self._join, "owner")  # these three handlers require root
+        verbs.add("cluster.leave", self._leave, "owner")
         verbs.add("cluster.seed", self._seed, "owner")
         self._shared_uids.register(verbs, peer_verbs)
+        self._lending_switch.register(verbs)
 
     async def run(self) -> None:
         """Do nothing: this service has no background work."""
@@ -95,7 +103,9 @@ class Joining:
         self.is_under_way = True
         try:
             with FileChanges() as changes:
-                answer = await self._adopt(token, changes, args.get("keep_interface") is True)
+                answer = await self._adopt(
+                    token, changes, args.get("keep_interface") is True, args.get("keep_members") is True
+                )
         except BaseException:
             self.is_under_way = False
             raise
@@ -103,16 +113,22 @@ class Joining:
         self._restart.now()
         return answer
 
-    async def _adopt(self, token: JoinToken, changes: FileChanges, keeps_interface: bool) -> dict[str, Any]:
+    async def _adopt(
+        self, token: JoinToken, changes: FileChanges, keeps_interface: bool, keeps_members: bool
+    ) -> dict[str, Any]:
         """Fetch and install the cluster's settings, map and key.
 
         With `keeps_interface` the interface is stored too, because the daemon was given it for this start only.
+        With `keeps_members` the join is refused if this machine would leave others behind.
         """
-        paths = self._node.paths
         self._require_no_migrated_process()
         interface, address = route_to(token.address)
         is_used = interface in self._settings.interfaces
         terms = await _ask(token, TERMS_VERB, {"address": self._node.address if is_used else address}, Terms)
+        left = self._left_by_joining(terms)
+        if left and keeps_members:
+            advice = f"To add {token.address} to that cluster instead, run 'mosctl invite' here, and its line there."
+            raise _has_members(left, advice)
         network = _network_of(terms, token.address)
         optional = _not_default({key: getattr(network, key) for key in ADVISED_SETTINGS})
         if not terms.map and (network.seeds or not network.multicast):
@@ -125,16 +141,59 @@ class Joining:
         self._require_no_migrated_process()  # a move may have been on its way
 
         key = (await _ask(token, KEY_VERB, {}, KeyAnswer)).key
-        if key != self._settings.key:
-            previous = paths.cluster_key.with_suffix(".key.old")
-            changes.write(previous, cluster_key.encoded(self._settings.key), cluster_key.KEY_MODE)
-            changes.write(paths.cluster_key, cluster_key.encoded(key), cluster_key.KEY_MODE)
+        old_key = self._replace_key(changes, key) if key != self._settings.key else ""
         return {
             "inviter": terms.node,
             "boot_id": self._node.boot_id,
             "key_fingerprint": cluster_key.fingerprint(key),
             "changed": [str(path) for path in changes.paths],
+            "left": known_machines(left if old_key else (), self._node),
+            "old_key": old_key,
         }
+
+    async def _leave(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """Make a new key and restart, unless this machine knows no other member."""
+        require_root(caller, "take a machine out of its cluster")
+        left, old_key = self._other_members(), ""
+        if left and args.get("keep_members") is not False:
+            raise _has_members(left, "It needs a new invitation to return. For a pause, use 'mosctl stop'.")
+        if left:
+            if self.is_under_way or any(self._migrated_processes()):
+                message = (
+                    "This node cannot leave while it has migrated processes or is joining. Run 'mosctl stop' first."
+                )
+                raise MosixError("busy", message, EXIT_REFUSED)
+            with FileChanges() as changes:
+                old_key = self._replace_key(changes, os.urandom(cluster_key.KEY_BYTES))
+            self.is_under_way = True
+            log.warning("join.left", extra={"old_key": old_key})
+            self._restart.now()
+        facts = {"node": self._node.number, "boot_id": self._node.boot_id}
+        return facts | {"left": known_machines(left, self._node), "old_key": old_key}
+
+    def _other_members(self) -> list[KnownNode]:
+        """Those that are switched off count too."""
+        own = self._node.node_id or self._node.number
+        return [one for one in self._node.known if one.key != own]
+
+    def _left_by_joining(self, terms: Terms) -> list[KnownNode]:
+        """The members that are not in the inviter's cluster.  One that is up has the present key, so it is not."""
+        if terms.key_fingerprint == cluster_key.fingerprint(self._settings.key):
+            return []
+        return [
+            one
+            for one in self._other_members()
+            if one.node != terms.node and (self._node.is_up(one.node) or one.node_id not in terms.members)
+        ]
+
+    def _replace_key(self, changes: FileChanges, key: bytes) -> str:
+        """Install `key`.  Returns the path of the new file that keeps the present key."""
+        path = self._node.paths.cluster_key
+        names = (path.with_suffix(f".key.old.{count}" if count > 1 else ".key.old") for count in itertools.count(1))
+        kept = next(name for name in names if not os.path.lexists(name))
+        changes.write(kept, cluster_key.encoded(self._settings.key), cluster_key.KEY_MODE)
+        changes.write(path, cluster_key.encoded(key), cluster_key.KEY_MODE)
+        return str(kept)
 
     async def _seed(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """Set an address as the only seed and restart. Does nothing if seeds are already set."""
@@ -150,11 +209,16 @@ class Joining:
             self._restart.now()
         return {"changed": [str(path) for path in changes.paths]}
 
-    def _require_no_migrated_process(self) -> None:
+    def _migrated_processes(self) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
+        """Those that are away, and the guests.  Each is given as the PID to kill and its other node."""
         paths, boot_id = self._node.paths, self._node.machine_boot_id
         away = [(one.pid, one.node) for one in Journal(paths.journal_dir).records() if one.boot_id == boot_id]
         away += [(one.pid, one.node) for one in placed_away(paths.run_dir)]
         guests = [(one.shim_pid, one.home) for one in (*known_guests(paths.run_dir), *placed_guests(paths.run_dir))]
+        return away, guests
+
+    def _require_no_migrated_process(self) -> None:
+        away, guests = self._migrated_processes()
         if away or guests:
             raise _refused(
                 f"it has migrated processes ({len(away)} away, {len(guests)} as guests), which would be cut off. "
@@ -162,7 +226,7 @@ class Joining:
             )
 
     def _advice_for_stranded(self, processes: list[tuple[int, int]]) -> str:
-        """How to end those that `mosctl stop` cannot move.  Each is given as the PID to kill and its other node."""
+        """How to end those that `mosctl stop` cannot move."""
         stranded = {pid: node for pid, node in processes if node and not self._node.is_up(node)}
         if not stranded:
             return ""
@@ -253,6 +317,12 @@ def _why_unanswered(token: JoinToken, error: PeerUnreachable) -> str:
         f"{start}: the token is used or has expired, omdiscd was restarted there, or a firewall blocks that TCP port. "
         "Get another token with 'mosctl invite'."
     )
+
+
+def _has_members(left: list[KnownNode], advice: str) -> MosixError:
+    names = listed_nodes((one.node, one.name or one.address) for one in left)
+    message = f"This machine would leave its cluster with {names}. {advice}"
+    return MosixError("has-members", message, EXIT_REFUSED)
 
 
 def _refused(why: str) -> MosixError:

@@ -31,7 +31,7 @@ def with_keys(text: str, section: str, wanted: Mapping[str, Any]) -> str:
     if not wanted:
         return text
     # JSON and TOML agree on the strings, numbers, booleans and lists that occur here.
-    lines = "".join(f"{key} = {json.dumps(value)}  # set by mosctl join\n" for key, value in wanted.items())
+    lines = "".join(f"{key} = {json.dumps(value)}  # set by mosctl\n" for key, value in wanted.items())
     whole = text if not text or text.endswith("\n") else text + "\n"
     for key in wanted.keys() & section_keys(text, section).keys():
         whole = re.sub(rf"^[ \t]*{key}[ \t]*=.*\n", "", whole, count=1, flags=re.MULTILINE)

@@ -34,11 +34,15 @@ class Terms(msgspec.Struct, frozen=True):
     """What a new member needs beside the key.
 
     `node`: the inviter's number. `network`: its section [network]. `map`: the text of the static map, or empty.
+    `key_fingerprint` and `members`, the node IDs that the inviter knows, tell whether the new node would leave another
+    cluster. Older releases send neither.
     """
 
     node: int
     network: dict[str, Any]
     map: str
+    key_fingerprint: str = ""
+    members: list[str] = []
 
 
 class KeyAnswer(msgspec.Struct, frozen=True):

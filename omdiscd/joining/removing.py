@@ -23,6 +23,7 @@ from omdiscd.io.node_key import NodeKey
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.key_grant import open_grant
+from omdiscd.joining.known_machines import known_machines
 from omdiscd.joining.protocol import GRANT_VERB, NODE_ID_VERB, SealedGrant, require_root
 from omdiscd.joining.removed_jobs import cut_off_processes
 from omdiscd.wire.seal import key_id
@@ -78,7 +79,6 @@ class Removing:
         others = [one for one in self._node.known if one not in removed and one.node_id != self._node.node_id]
         if old := [str(one.node) for one in others if not one.node_id]:
             raise _refused(f"node {', '.join(old)} cannot take a new key; upgrade openMosix there, or remove it too")
-        up = {member.node_id for member in self._node.members() if member.is_up}
         remaining = {self._node.number, *(one.node for one in others)}
         ask = partial(self._verbs.handle, caller, "node.ask")
         affected = await cut_off_processes(ask, remaining, {one.node for one in removed} - remaining)
@@ -86,8 +86,8 @@ class Removing:
         key = self._new_key()
         await self._change_key(key, {self._node.node_id, *(one.node_id for one in others)})
         return {
-            "removed": [_shown(one, up) for one in sorted(removed, key=lambda one: one.node)],
-            "remaining": [_shown(one, up) for one in sorted(others, key=lambda one: one.node)],
+            "removed": known_machines(removed, self._node),
+            "remaining": known_machines(others, self._node),
             "boot_id": self._node.boot_id,
             "key_fingerprint": cluster_key.fingerprint(key),
             **affected,
@@ -144,11 +144,6 @@ class Removing:
         facts = {"by": by or self._node.number, "shut_out": shut_out, "key_fingerprint": cluster_key.fingerprint(key)}
         log.warning("cluster.key_changed", extra=facts)
         self._restart()
-
-
-def _shown(one: KnownNode, up: Collection[str]) -> dict[str, Any]:
-    facts = {name: getattr(one, name) for name in ("node", "address", "name", "node_id", "since")}
-    return facts | {"is_up": one.node_id in up}
 
 
 def _refused(why: str) -> MosixError:

@@ -14,12 +14,6 @@ class SeedResult(TypedDict):
     changed: Annotated[list[str], "the paths that were written"]
 
 
-class JoinResult(SeedResult):
-    inviter: Annotated[int, "the node that made the token"]
-    boot_id: Annotated[str, "of this daemon, before its restart"]
-    key_fingerprint: str
-
-
 class UidOfTwoAccounts(TypedDict):
     uid: int
     name: Annotated[str, "its account on this node"]
@@ -41,6 +35,26 @@ class KnownMachine(TypedDict):
     node_id: str
     since: Annotated[float, "when this node first heard it, in seconds of the epoch"]
     is_up: bool
+
+
+class KeyChange(TypedDict):
+    left: Annotated[list[KnownMachine], "the members that this machine has left behind"]
+    old_key: Annotated[str, "the file that keeps the previous key; empty if the key is unchanged"]
+    boot_id: Annotated[str, "of this daemon, before its restart"]
+
+
+class JoinResult(SeedResult, KeyChange):
+    inviter: Annotated[int, "the node that made the token"]
+    key_fingerprint: str
+
+
+class LeaveResult(KeyChange):
+    node: Annotated[int, "the number by which the others know this machine"]
+
+
+class LendResult(TypedDict):
+    already: Annotated[bool, "the setting was in force, so the daemon does not restart"]
+    boot_id: Annotated[str, "of this daemon, before its restart"]
 
 
 class CutOffProcess(TypedDict):
@@ -66,7 +80,20 @@ class RemoveResult(CutOffProcesses):
     key_fingerprint: str
 
 
+_KEEP_MEMBERS = "fail with `has-members`, and change nothing, if other members would be left behind"
+
 FORMS = {
+    "admin.lend": VerbForm(
+        "Stores `[balancing] lend` in openmosix.toml, and restarts the daemon.",
+        LendResult,
+        {"is_on": VerbArgument(bool, "its new value", True)},
+    ),
+    "cluster.leave": VerbForm(
+        "Makes this machine a cluster of its own, with a new key, and restarts the daemon. The node must be empty.",
+        LeaveResult,
+        {"keep_members": VerbArgument(bool, _KEEP_MEMBERS, True)},
+        is_for_root=True,
+    ),
     "cluster.remove": VerbForm(
         "Shuts machines out by making a new cluster key, and restarts the daemon. "
         "Before that, one progress line has `processes` and `unlisted`.",
@@ -86,6 +113,7 @@ FORMS = {
         {
             "token": VerbArgument(str, "from `cluster.invite`", True),
             "keep_interface": VerbArgument(bool, "also store the interface that the daemon was started with"),
+            "keep_members": VerbArgument(bool, _KEEP_MEMBERS),
         },
         is_for_root=True,
     ),

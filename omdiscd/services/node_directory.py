@@ -19,6 +19,7 @@ from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.recent_events import newest_events
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.services.closed_ports import ClosedPorts
 from omdiscd.services.refused_users import RefusedUsers
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
 from omprotocol.node_activity import NodeActivity, NodeEvent
@@ -67,7 +68,9 @@ class NodeDirectory:
         obstacle_to: Callable[[int], str],
         source: ActivitySource | None = None,
         refused: RefusedUsers | None = None,
+        closed: ClosedPorts | None = None,
     ) -> None:
+        self._closed = closed
         self._refused = refused
         self._source = source
         self._obstacle_to = obstacle_to
@@ -78,6 +81,8 @@ class NodeDirectory:
         self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
         self.why_jobs_stay: Callable[[int], str] = lambda _pid: ""
         """See `Balancing.why_jobs_stay`."""
+        self.reload_error = ""
+        """Why the daemon's last reload has failed, or empty."""
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
@@ -128,13 +133,20 @@ class NodeDirectory:
     async def _refusals(self, uid: int | None = None) -> dict[int, list[str]]:
         return await self._refused.reasons(uid) if self._refused is not None else {}
 
+    async def _closed_ports(self) -> dict[int, list[str]]:
+        return await self._closed.reasons() if self._closed is not None else {}
+
     async def _problems(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """{"node": own number, "problems": {number: [why, ...]}} for the nodes that are up and have any."""
         is_for_caller = args.get("for_caller") is True
-        refusals = await self._refusals(caller.uid) if is_for_caller else {}
+        refusals: dict[int, list[str]] = {}
+        if is_for_caller:
+            refused, closed = await asyncio.gather(self._refusals(caller.uid), self._closed_ports())
+            refusals = refused | closed
         up = (node for node, _ in self._node.nodes() if self._node.is_up(node))
         found = {str(node): self._problems_of(node) or refusals.get(node) for node in {self._node.number, *up}}
-        answer = {"node": self._node.number, "problems": {node: why for node, why in found.items() if why}}
+        problems = {node: why for node, why in found.items() if why}
+        answer = {"node": self._node.number, "problems": problems, "reload_error": self.reload_error}
         return answer | {"caller_stays": self.why_jobs_stay(caller.pid)} if is_for_caller else answer
 
     async def _find(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:

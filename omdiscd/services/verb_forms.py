@@ -75,6 +75,7 @@ class DetailsResult(TypedDict):
 class ProblemsResult(TypedDict):
     node: Annotated[int, "this node"]
     problems: Annotated[dict[str, list[str]], "by node number, for the nodes that are up and have any"]
+    reload_error: Annotated[str, "why this node's last reload has failed; empty if it has not"]
     caller_stays: NotRequired[Annotated[str, "with `for_caller`: why this node keeps the caller's jobs; else empty"]]
 
 
@@ -103,7 +104,7 @@ FORMS = {
     "node.problems": VerbForm(
         "Why nodes cannot take this node's processes.",
         ProblemsResult,
-        {"for_caller": VerbArgument(bool, "also ask the other nodes whether they refuse the caller's processes")},
+        {"for_caller": VerbArgument(bool, "also try the other nodes' ports, and ask whether they refuse the caller")},
     ),
     "node.ask": VerbForm(
         "Calls a verb on another node as the same user, and returns its result. That node checks the permission. "

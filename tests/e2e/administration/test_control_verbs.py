@@ -124,7 +124,9 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
         address = call(home, "node.whois", node=2)["address"]
         old_boot_id = call(home, "cluster.remove", nodes=["2"])["boot_id"]
         home.wait_for(lambda: call(home, "status")["boot_id"] != old_boot_id, "the restart")
+        assert call(home, "cluster.leave", keep_members=True)["left"] == []
         host.wait_for(lambda: not call(host, "guests")["guests"], "the end of the guests")
         call(host, "cluster.join", token=call(home, "cluster.invite", valid_s=60)["token"])
+        assert call(home, "admin.lend", is_on=False)["already"]
         call(home, "cluster.seed", address=address)
     assert called == FORMS.keys()

@@ -110,7 +110,11 @@ async def test_answers(bench: CommandBench) -> None:
 
 
 MISTAKES = [
-    ("nonsense", 1, "No such option"),
+    ("nonsense", 1, "No such option: 'nonsense' (see"),
+    ("docter", 1, "; did you mean doctor?"),
+    ("help invit", 1, "; did you mean invite?"),
+    ("status --jsn", 2, "; did you mean --json?"),
+    ("status -json", 2, "; did you mean --json?"),
     ("stay 1", 2, "Usage: mosctl stay"),
     ("setdecay 1 2", 2, "Usage: mosctl setdecay INTERVAL SLOW FAST"),
     ("setdecay 0 900 800", 2, "Improper value"),
@@ -201,6 +205,12 @@ async def test_status_says_why_no_guests_are_taken(bench: CommandBench) -> None:
     said = await bench.say(mosctl.main, "status")
     assert said.out.startswith("up,block.\nTakes no guests now: its owner is using it")
     assert (await bench.say(mosctl.main, "noblock")).out.startswith("This node is lent: remote processes are not")
+
+
+async def test_help(bench: CommandBench) -> None:
+    everything = (await bench.say(mosctl.main, "help")).out
+    assert all(f"\n  {name} " in everything for name in mosctl.SUBCOMMANDS)
+    assert (await bench.say(mosctl.main, "help", "stat")).out.startswith("mosctl status [NODE] ")
 
 
 async def test_json(bench: CommandBench) -> None:

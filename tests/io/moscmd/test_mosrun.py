@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,7 +14,8 @@ from typing import Any
 import pytest
 
 from migrated.probe.status import children
-from moscmd import migrate
+from moscmd import migrate, mosrun
+from moscmd.mosrun_options import LONG_OPTIONS
 from omdiscd.control.registry import Caller
 from omprotocol.errors import MosixError
 from tests.support.command_bench import WAIT_S, CommandBench, command_bench
@@ -233,6 +235,16 @@ async def test_migrate_refusals_are_255(bench: CommandBench) -> None:
     ):
         said = await bench.say(migrate.main, pid, "2")
         assert (said.status, said.out, said.err) == (255, "", text)
+
+
+async def test_near_misses_name_what_was_meant(bench: CommandBench) -> None:
+    for words, meant in (("--wid true", "--wide"), ("-wide true", "--wide"), ("--chekpoint a true", "--checkpoint")):
+        said = await bench.say(mosrun.main, *words.split())
+        assert said.status == 125
+        assert f"; did you mean {meant}?" in said.err
+        assert not any(advice in said.err for advice in ("-F", "--node"))
+    assert "'simulate' is not a PID; mps" in (await bench.say(migrate.main, "simulate", "2")).err
+    assert set(LONG_OPTIONS) == set(re.findall(r"^  (--[a-z-]+)", mosrun.parser().format_help(), re.MULTILINE))
 
 
 async def test_migrate_usage(bench: CommandBench) -> None:
