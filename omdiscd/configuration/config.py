@@ -156,7 +156,7 @@ def place_of(path: Path, keys: Sequence[str]) -> str:
 
 def _headings_by_key() -> dict[str, str]:
     """Such as "[balancing]" for "lend", or "[mfs] or [hpc]" for a key of two sections."""
-    from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm  # it imports this module
+    from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm  # slow to import
 
     forms = {"balancing": BalancingForm, "migration": MigrationForm, "mfs": FilesForm, "hpc": Hpc}
     headings: dict[str, list[str]] = {}

@@ -12,12 +12,12 @@ from migrated.core.accepted_accounts import AcceptedAccounts
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.daemon.hosting import GUEST_PORTS
-from omdiscd.configuration.config import PeriodSeconds
 from omprotocol.timeouts import scaled
 
 GRACE_MAX_S = 20 * GRACE_S
 """The limit of poll(2)'s timeout."""
 _RECOVERY = RecoveryTerms()
+LeaseSeconds = Annotated[float, msgspec.Meta(gt=0, le=3600)]
 LongSeconds = Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Users = Annotated[tuple[str | int, ...], msgspec.Meta(max_length=1024)]
@@ -60,7 +60,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     For the other keys, see RecoveryTerms.
     """
 
-    lease_s: PeriodSeconds = scaled(LEASE_S)
+    lease_s: LeaseSeconds = scaled(LEASE_S)
     grace_s: LongSeconds = GRACE_S
     first_port: Port = GUEST_PORTS[0]
     last_port: Port = GUEST_PORTS[1]
