@@ -98,7 +98,7 @@ def filter_program(
         syscall_table.POLLS_OPTION: polls,
         syscall_table.LOCAL_OPTION: is_at_home,
     }
-    entries = syscall_table.entry_for if may_exec else syscall_table.entry_without_exec_for
+    entries: syscall_filter.Entries = syscall_table.entry_for if may_exec else syscall_table.entry_without_exec_for
     entries = intercepting_forks(entries) if forks else entries
     return syscall_filter.compile_filter(
         members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home, entries=entries
