@@ -189,7 +189,7 @@ def _prepare(options: Wishes) -> None:
     node = _choose(options)
     settings = _settings(options)
     if settings:
-        _request_for_self("process.set", set=settings)
+        _request_for_self("process.set", set=settings, cantmove=False)
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if options.is_wide:
         widen(options.program)

@@ -119,7 +119,8 @@ class HomeShims:
 
     def root_of(self, pid: int) -> int:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
-        return next((entry.pid for entry in self._away.values() if pid in entry.members and pid in entry.living()), pid)
+        entries = list(self._away.values())  # a survey calls this in a thread
+        return next((entry.pid for entry in entries if pid in entry.members and pid in entry.living()), pid)
 
     def add_moves(self, facts: ProcessStatus, moves: int) -> None:
         """Count moves that no home shim has made."""

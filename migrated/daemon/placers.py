@@ -87,7 +87,8 @@ class Placers:
 
     def away(self) -> list[PlacedAway]:
         """Return the placed processes."""
-        return [job for placer in self._placers.items() for job in jobs_of_placer(*placer)]
+        placers = list(self._placers.items())  # a survey calls this in a thread
+        return [job for placer in placers for job in jobs_of_placer(*placer)]
 
     def entry(self, pid: int) -> PlacedAway | None:
         """Return the entry of `pid`, if it is placed."""

@@ -12,6 +12,8 @@ from typing import Final, NamedTuple
 from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.linux.procfs import read_mounts
 from migrated.probe.maps import MapsLine, maps_lines
+from migrated.probe.other_holders import identity
+from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import ProcessVanished, parent_of
 
 FileKey = tuple[int, int]
@@ -98,7 +100,14 @@ def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
 def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -> bool:
     """Whether a process has the file open, or mapped shared, that is neither in `own` nor a descendant of one."""
     access = stat.S_IWUSR if only_writers else _ANY_ACCESS
-    return any(_uses(pid, file, access) and not descends_from(pid, own) for pid in all_pids())
+    pids = possible_holders(_files_used, {file})
+    return any(_uses(pid, file, access) and not descends_from(pid, own) for pid in pids)
+
+
+def _files_used(pid: int) -> set[FileKey]:
+    """The files that the process has open, or mapped shared."""
+    shared = (f"/proc/{pid}/map_files/{line.map_file}" for line in maps_lines(pid, "s ") if line.is_shared)
+    return {*open_files(pid), *map(identity, shared)}
 
 
 def holders_of(files: Collection[FileKey]) -> set[int]:

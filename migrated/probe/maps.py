@@ -126,6 +126,11 @@ def mapped_among(pid: int, files: Iterable[tuple[str, str]]) -> set[tuple[str, s
     return {(device, inode) for device, inode in files if f" {device} {inode} ".encode() in content}
 
 
+def mapped_ids(pid: int) -> set[tuple[str, str]]:
+    """The (device, inode) of all that the process maps, as in MapsLine.  Raises OSError."""
+    return set(re.findall(r" (\w+:\w+) (\d+) ", read_proc(pid, "maps").decode("latin-1")))
+
+
 def maps_any_of(pid: int, files: Iterable[tuple[str, str]]) -> bool:
     """Whether the process maps one of `files`; see `mapped_among`."""
     return bool(mapped_among(pid, files))

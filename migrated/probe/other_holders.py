@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
 from migrated.probe.relatives import is_outside
+from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import ProcessVanished, parent_of
 
 
@@ -54,7 +55,7 @@ def descriptors_elsewhere(
 
     The N workers of a forked pool have N * N descriptors, so stop as soon as the answer is certain.
     """
-    for pid in _parents_first(pids):
+    for pid in _parents_first(pids, wanted):
         is_checked = False
         for number, link in _links(pid):
             if link in wanted and (files is None or identity(f"/proc/{pid}/fd/{number}") in files):
@@ -63,15 +64,19 @@ def descriptors_elsewhere(
                 yield link, (pid, int(number))
 
 
-def _parents_first(pids: set[int]) -> Iterator[int]:
-    """All other processes.  A tree shares most with the one that has forked it."""
+def _parents_first(pids: set[int], wanted: set[str]) -> Iterator[int]:
+    """The other processes that may hold one of `wanted`.  A tree shares most with the one that has forked it."""
     parents = set()
     for pid in pids:
         with contextlib.suppress(ProcessVanished):
             parents.add(parent_of(pid))
     yield from parents - pids
     seen = parents | pids
-    yield from (int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) not in seen)
+    yield from (pid for pid in possible_holders(_link_texts, wanted) if pid not in seen)
+
+
+def _link_texts(pid: int) -> Iterator[str]:
+    return (link for _, link in _links(pid))
 
 
 def _links(pid: int) -> Iterator[tuple[str, str]]:

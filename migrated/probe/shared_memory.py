@@ -8,9 +8,9 @@ from collections.abc import Collection
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.x86 import PAGE_BYTES
-from migrated.probe.file_users import all_pids
-from migrated.probe.maps import MapsLine, mapped_among
+from migrated.probe.maps import MapsLine, mapped_among, mapped_ids
 from migrated.probe.relatives import is_outside
+from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import read_comm
 from omprotocol.reason import as_utf8
 
@@ -37,11 +37,13 @@ def is_exclusive(line: MapsLine) -> bool:
 def shared_outside(pids: Collection[int], lines: Collection[MapsLine]) -> dict[MapsLine, str]:
     """Those of the tree's mappings whose memory another process maps too, each with a label for the user."""
     left, others = {(line.device, line.inode) for line in lines}, dict[tuple[str, str], str]()
-    for pid in all_pids() if left else ():
+    for pid in possible_holders(mapped_ids, frozenset(left)):
         with contextlib.suppress(OSError):  # the process has exited
-            if left and pid not in pids and (found := mapped_among(pid, left)) and is_outside(pid, pids):
+            if pid not in pids and (found := mapped_among(pid, left)) and is_outside(pid, pids):
                 others |= dict.fromkeys(found, f"{pid} ({os.fsdecode(read_comm(pid)).strip()})")
                 left -= found
+        if not left:
+            break
     return {line: _label(line, other) for line in lines if (other := others.get((line.device, line.inode)))}
 
 

@@ -23,6 +23,7 @@ from migrated.linux import syscalls
 from migrated.linux.libc import libc
 from migrated.probe.maps import maps_lines
 from migrated.probe.relatives import has_forked, is_outside
+from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import ProcessStatus, ProcessVanished, layout_of, read_facts
 from omprotocol.reason import Reason
 
@@ -98,12 +99,15 @@ def _of_the_same_program(tree: set[int]) -> dict[int, ProcessStatus]:
         with contextlib.suppress(ProcessVanished):
             layouts.add(layout_of(pid))
     found = {}
-    for name in os.listdir("/proc"):
-        if name.isdigit() and int(name) not in tree:
-            with contextlib.suppress(ProcessVanished):
-                if layout_of(int(name)) in layouts and is_outside(int(name), tree):
-                    found[int(name)] = read_facts(int(name))
+    for pid in possible_holders(_layouts_of, layouts):
+        with contextlib.suppress(ProcessVanished):
+            if layout_of(pid) in layouts and is_outside(pid, tree):
+                found[pid] = read_facts(pid)
     return found
+
+
+def _layouts_of(pid: int) -> list[tuple[str, ...]]:
+    return [layout_of(pid)]
 
 
 def attached_segments(pids: Iterable[int]) -> Counter[int]:

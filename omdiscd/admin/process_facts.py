@@ -15,7 +15,6 @@ from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
 
-_ENVIRONMENT_LIMIT_BYTES = 1 << 17
 _JOB_MARK = b"\0" + JOB_VARIABLE.encode() + b"="
 MAX_PARENTS = 64
 """How many ancestors are searched for inherited settings."""
@@ -98,8 +97,7 @@ def pid_namespace(pid: int) -> str:
 def job_of(pid: int) -> int:
     """The PID of the mosrun job whose environment this process has; 0 for none."""
     try:
-        with open(f"/proc/{pid}/environ", "rb") as environment:
-            text = environment.read(_ENVIRONMENT_LIMIT_BYTES)
+        text = read_proc(pid, "environ")  # all of it, since mosrun puts its variable last
     except OSError:
         return 0
     _, mark, rest = (b"\0" + text).partition(_JOB_MARK)
@@ -146,6 +144,21 @@ def descends_from(pid: int, others: Collection[int]) -> bool:
 def all_pids() -> list[int]:
     """Every PID of this PID namespace now."""
     return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+
+
+def last_pid() -> int:
+    """The PID that this PID namespace has given out last."""
+    with open("/proc/loadavg", "rb") as load:
+        return int(load.read().split()[-1])
+
+
+def pids_since(earlier: int | None) -> list[int]:
+    """The processes that have started since `last_pid` was `earlier`; all for None."""
+    pids, last = all_pids(), last_pid()
+    if earlier is None:
+        return pids
+    has_wrapped = last < earlier
+    return [pid for pid in pids if (earlier < pid or pid <= last if has_wrapped else earlier < pid <= last)]
 
 
 def _refuse(pid: int) -> int:

@@ -48,7 +48,9 @@ class ProcessVerbs:
     async def _table(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """The first `count` matching processes in order, or only `pid`; also the totals and the list of users."""
         is_for_sending = args.get("guests") == "only"
-        places = {row["pid"]: row for row in await self._processes.listing(args.get("cantmove") is True)}
+        to_survey = {whole(args, "pid")} if "pid" in args else None
+        listed = await self._processes.listing(args.get("cantmove") is True, to_survey=to_survey)
+        places = {row["pid"]: row for row in listed}
         async with self._sampler_lock:
             rows = await asyncio.to_thread(
                 lambda: [_as_seen_by(caller, row, is_for_sending) for row in self._sampler.rows(places, places)]

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterator, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -20,11 +20,14 @@ import psutil
 from migrated.core.reasons.staying import Why
 from migrated.mfs.server.undo.set_aside_store import KeptDirectory, SetAsideStore
 from migrated.probe.relatives import PROXY_CHILD_NAME
+from migrated.probe.shared_readings import SharedReadings
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.rules_file import load_rules, save_rules
 from omdiscd.core.admin_process import DEFAULT_RULES, ProcessIdentity, ProcessRules, ProcessRulesTable, set_rule
+from omdiscd.io.survey_thread import surveyed
+from omdiscd.io.time_slices import in_slices
 from omprotocol.errors import EXIT_REFUSED, MosixError
 from omprotocol.rhythm import next_beat
 
@@ -59,16 +62,24 @@ def _helpers_of(deputy: int, is_placed: bool) -> list[int]:
     return helpers
 
 
+def _state_of(who: ProcessIdentity) -> str:
+    """The letter of /proc/PID/stat; empty if the process is gone."""
+    with contextlib.suppress(MosixError):
+        if (stat := process_facts.read_stat(who.pid)).identity == who:
+            return stat.state
+    return ""
+
+
 class ProcessSettings:
-    """Rules of the processes of this node. All methods read a few files of /proc and do not wait."""
+    """Rules of the processes of this node. Except for `facts`, the plain methods read a few files of /proc."""
 
     def __init__(self, migration: MigrationControl, state_dir: Path) -> None:
         self._migration = migration
         self._state_dir = state_dir
         self._stored = load_rules(state_dir)
         self._table = ProcessRulesTable(self._stored)
-        self._known: set[ProcessIdentity] = set()
-        self._survey_lock = asyncio.Lock()
+        self._last_pid: int | None = None
+        """The children up to this PID have got their parents' rules."""
         self._listeners: list[Callable[[], None]] = []
         self.placed_use: Callable[[Collection[int]], Awaitable[Mapping[int, tuple[float, int]]]] = _nothing_known
         """The CPU seconds and resident bytes of the jobs that are placed on these hosts, with their children's."""
@@ -96,6 +107,8 @@ class ProcessSettings:
         who = process_facts.read_stat(pid).identity
         self.check_owner(pid, uid, is_admin)
         rules = set_rule(self.rules(pid), name, value)
+        if not len(self._table):
+            self._last_pid = process_facts.last_pid()
         self._table.put(who, rules)
         self._table.seen_program(who, process_facts.program(pid))
         for listener in self._listeners:
@@ -107,15 +120,22 @@ class ProcessSettings:
         if {process_facts.owner(pid), *process_facts.all_owners(pid)} != {uid} and not is_admin:
             raise not_yours(pid)
 
-    def facts(self, pid: int) -> dict[str, Any]:
-        """Where the process is, how often it moved, why it cannot, and its settings, as plain values."""
+    async def reasons(self, pid: int) -> list[str]:
+        """Why the process cannot move.  Raises MosixError `no-such-process`."""
+        return list(await surveyed(self._migration.cantmove, pid))
+
+    def facts(self, pid: int, reasons: list[str] | None = None) -> dict[str, Any]:
+        """Where the process is, how often it moved, why it cannot, and its settings, as plain values.
+
+        Without `reasons`, it blocks for a survey.
+        """
         plain = asdict(self.rules(pid))
         plain["mignodes"] = sorted(plain["mignodes"])
         plain |= {
             "pid": pid,
             "where": self.where(pid),
             "nmigs": self._migration.nmigs(pid),
-            "cantmove": list(self._migration.cantmove(pid)),
+            "cantmove": list(self._migration.cantmove(pid)) if reasons is None else reasons,
         }
         return plain
 
@@ -133,27 +153,31 @@ class ProcessSettings:
             if wanted := self.rules(pid).sigmig:
                 os.kill(pid, wanted)
 
-    async def listing(self, with_cantmove: bool) -> list[dict[str, Any]]:
+    async def listing(
+        self, with_cantmove: bool, only: Collection[int] | None = None, to_survey: Container[int] | None = None
+    ) -> list[dict[str, Any]]:
         """One row per local process for `mps`: location, nmigs, lock, usage if migrated, and optionally cantmove.
 
         For a guest, `guest` is its home node and `home_pid` its PID there. `jail_of` is that home node for every
         process in a guest's jail. `part_of` marks a deputy's proxy child or witness, which has its job's command line.
-        The cantmove reasons are collected in a thread, because that reads much of /proc.
+        If given, `only` limits the rows, and `to_survey` those that get cantmove.
         """
         away = {pid: process for process in self._migration.away() for pid in process.tree}
-        locked, paused = self._locked(), self.paused()
+        paused = self.paused()
         guests = {guest.pid: guest for guest in self._migration.guests()}
         no_jail = ("", process_facts.pid_namespace(os.getpid()))
         homes = ((process_facts.pid_namespace(guest.pid), guest.home) for guest in guests.values())
         jails = {namespace: home for namespace, home in homes if namespace not in no_jail}
         rows: list[dict[str, Any]] = []
-        pids = process_facts.all_pids()
+        pids = process_facts.all_pids() if only is None else list(filter(process_facts.exists, only))
+        locked = {who.pid: who for who, rules in self._table.all().items() if rules.lock}
         parts = {child: pid for pid, process in away.items() for child in _helpers_of(pid, process.is_placed)}
-        for pid in pids:
+        async for pid in in_slices(pids):
             process = away.get(pid)
             nmigs = process.nmigs if process else self._migration.nmigs(pid)
             where = process.node if process else 0
-            rows.append({"pid": pid, "where": where, "nmigs": nmigs, "lock": pid in locked})
+            is_locked = pid in locked and bool(_state_of(locked[pid]))  # not yet a child younger than CARRY_ON_S
+            rows.append({"pid": pid, "where": where, "nmigs": nmigs, "lock": is_locked})
             if pid in guests:
                 guest = guests[pid]
                 rows[-1] |= {"guest": guest.home, "home_pid": guest.home_pid, "nmigs": guest.nmigs}
@@ -165,7 +189,7 @@ class ProcessSettings:
                 rows[-1]["jail_of"] = home
         asked = [row for row in rows if row["where"]][:MAX_ASKED]
         placed, uses = await asyncio.gather(
-            self.placed_use({process.node for process in away.values() if process.is_placed}),
+            self.placed_use({row["where"] for row in rows if row["where"] and away[row["pid"]].is_placed}),
             asyncio.gather(*(self._migration.usage(row["pid"]) for row in asked)),
         )
         for row, usage in zip(asked, uses, strict=True):
@@ -176,8 +200,7 @@ class ProcessSettings:
                 row["cpu_s"], row["rss_bytes"] = placed[row["pid"]]
         self._add_kept_files(rows)
         if with_cantmove:
-            async with self._survey_lock:
-                await asyncio.to_thread(self._add_reasons, rows)
+            await self._add_reasons([row for row in rows if to_survey is None or row["pid"] in to_survey])
         return rows
 
     def kept_files(self) -> list[KeptDirectory]:
@@ -193,21 +216,11 @@ class ProcessSettings:
                     if psutil.Process(kept.pid).create_time() < kept.made_s + 1:
                         row["kept_in"] = kept.path
 
-    def _locked(self) -> frozenset[int]:
-        """PIDs that are locked; a child younger than CARRY_ON_S may be missing."""
-        found: list[int] = []
-        for who in self._table.identities():
-            try:
-                if self._table.of(who, ()).lock and process_facts.read_stat(who.pid).identity == who:
-                    found.append(who.pid)
-            except MosixError:
-                continue
-        return frozenset(found)
-
-    def _add_reasons(self, rows: list[dict[str, Any]]) -> None:
+    async def _add_reasons(self, rows: list[dict[str, Any]]) -> None:
+        shared = SharedReadings()
         for row in rows:
             try:
-                row["cantmove"] = list(self._migration.cantmove(row["pid"]))
+                row["cantmove"] = list(await surveyed(self._migration.cantmove, row["pid"], shared))
             except MosixError:
                 row["cantmove"] = []
             except OSError:
@@ -219,7 +232,8 @@ class ProcessSettings:
             while True:
                 await next_beat(CARRY_ON_S)
                 if len(self._table):
-                    self.carry_on()
+                    async for _ in in_slices(self._passing_on()):
+                        pass
                 self._store()
         finally:
             self._store()
@@ -236,32 +250,37 @@ class ProcessSettings:
 
     def carry_on(self) -> None:
         """Copy inherited settings to new children, and drop the settings of processes that have exited."""
-        stats = {}
-        for pid in process_facts.all_pids():
-            try:
-                stat = process_facts.read_stat(pid)
-            except MosixError:
+        for _ in self._passing_on():
+            pass
+
+    def _passing_on(self) -> Iterator[None]:
+        """The steps of `carry_on`.  It searches for orphans only if a process with settings has ended."""
+        earlier, self._last_pid = self._last_pid, process_facts.last_pid()
+        queue, ended = self._table.identities(), {}
+        ruled = {who.pid for who in queue}
+        for who in queue:  # grows while it is walked
+            yield
+            children = children_or_empty(who.pid)
+            # In this order, so that a process which ends in between counts as ended.
+            if (state := _state_of(who)) in ("", "Z"):
+                ended[who.pid] = self._table.of(who, ()).for_child()
+            if not state:
+                self._table.drop(who)
                 continue
-            stats[pid] = stat
-        alive = {stat.identity for stat in stats.values()}
-        ended = self._table.keep_only(alive)
-        ruled = set(self._table.identities())
-        new, self._known = alive - self._known, alive
-        # Parents first: a child of a child then finds its parent's rules in the same pass.
-        for pid in sorted(stats, key=lambda number: stats[number].identity.start_ticks):
-            stat = stats[pid]
-            parent = stats.get(stat.parent)
-            if stat.identity in ruled:
-                self._table.seen_program(stat.identity, process_facts.program(pid))
-                continue
-            if parent is not None and parent.identity in ruled:
-                rules = self._table.of(stat.identity, [parent.identity])
-            elif ended and stat.identity in new and (job := ended.get(process_facts.job_of(pid))):
-                rules = job.for_child()
-            else:
-                continue
-            try:
-                self._table.put(stat.identity, rules)
-            except MosixError:
-                return
-            ruled.add(stat.identity)
+            self._table.seen_program(who, process_facts.program(who.pid))
+            for child in children:
+                if child not in ruled:
+                    yield
+                    queue += self._inherit(child, self._table.of(who, ()).for_child())
+        for pid in process_facts.pids_since(earlier) if ended else ():
+            yield
+            if (rules := ended.get(process_facts.job_of(pid))) is not None:
+                self._inherit(pid, rules)
+
+    def _inherit(self, pid: int, rules: ProcessRules) -> list[ProcessIdentity]:
+        """Give the process these rules, unless it has its own.  Returns the process, if it has got them."""
+        with contextlib.suppress(MosixError):  # it has ended, or the table is full
+            if (who := process_facts.read_stat(pid).identity) not in self._table:
+                self._table.put(who, rules)
+                return [who]
+        return []

@@ -21,6 +21,7 @@ from omdiscd.admin.processes import ProcessSettings
 from omdiscd.admin.store import load_settings, save_settings, sync_settings
 from omdiscd.configuration.openmosix_config import OpenmosixConfig, apply_to
 from omdiscd.core import admin
+from omdiscd.io.survey_thread import surveyed
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
 from omprotocol.rhythm import next_beat
 
@@ -138,16 +139,19 @@ class AdminService:
         self.change("stopped", True)
         return await self._evacuation.expel(progress) + await self._evacuation.bring(progress)
 
-    def start_move(self, pid: int, to: MoveTarget) -> None:
-        """Start moving a local process in the background; the result is logged.
-
-        Raises MosixError for failures known in advance: `unmovable`, `no-such-node`, `no-such-process`.
-        """
+    async def check_move(self, pid: int, to: MoveTarget) -> None:
+        """Raise MosixError for failures known in advance: `unmovable`, `no-such-node`, `no-such-process`."""
         process_facts.read_stat(pid)
         self._check_destination(to)
-        reasons = self.migration.cantmove(pid)
-        if reasons and to != "home":
+        if to != "home":
+            await surveyed(self._refuse_unmovable, pid)
+
+    def _refuse_unmovable(self, pid: int) -> None:
+        if reasons := self.migration.cantmove(pid):
             raise refusal(pid, reasons, EXIT_FAILED)
+
+    def start_move(self, pid: int, to: MoveTarget) -> None:
+        """Start moving a local process in the background; the result is logged."""
 
         async def move() -> None:
             await self.migration.move(pid, to, nobody_listens)

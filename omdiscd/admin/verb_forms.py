@@ -211,6 +211,7 @@ FORMS = {
                 "A process that sets its own `lock` to 0 also gets `consent`, and may then be moved inside a service",
                 True,
             ),
+            "cantmove": VerbArgument(bool, "false: do not examine the process, and leave `cantmove` empty"),
         },
     ),
     "process.place": VerbForm(
@@ -223,7 +224,15 @@ FORMS = {
         },
     ),
     "process.placed": VerbForm("Waits for the end of a `process.place` to a node.", PlacedResult, {"pid": PID}),
-    "process.list": VerbForm("This node's processes, and where each runs.", ProcessListResult, {"cantmove": _CANTMOVE}),
+    "process.list": VerbForm(
+        "This node's processes, and where each runs.",
+        ProcessListResult,
+        {
+            "cantmove": _CANTMOVE,
+            "cantmove_of": VerbArgument(list[int], "with `cantmove`, examine only these processes"),
+            "pids": VerbArgument(list[int], "list only these processes"),
+        },
+    ),
     "process.table": VerbForm(
         "A page of the process list. Only a process's owner and administrators see its arguments.",
         ProcessTableResult,

@@ -148,7 +148,11 @@ class AdminVerbs:
         raise MosixError("no-such-node", f"Node at {wanted} is not configured", EXIT_NOT_FOUND)
 
     async def _process_get(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        return self._service.processes.facts(whole(args, "pid"))
+        return await self._facts_of(whole(args, "pid"))
+
+    async def _facts_of(self, pid: int) -> dict[str, Any]:
+        processes = self._service.processes
+        return processes.facts(pid, await processes.reasons(pid))
 
     async def _process_set(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = whole(args, "pid", caller.pid) or caller.pid
@@ -159,7 +163,7 @@ class AdminVerbs:
             wanted = {"consent": 1} | wanted
         for name, value in wanted.items():
             self._service.processes.set(pid, str(name), value, caller.uid, caller.is_admin)
-        return self._service.processes.facts(pid)
+        return self._service.processes.facts(pid, []) if args.get("cantmove") is False else await self._facts_of(pid)
 
     async def _process_place(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = whole(args, "pid", caller.pid) or caller.pid
@@ -174,7 +178,9 @@ class AdminVerbs:
         return {"why_not": await self._service.placement.result(whole(args, "pid"), caller)}
 
     async def _process_list(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        rows = await self._service.processes.listing(args.get("cantmove") is True)
+        rows = await self._service.processes.listing(
+            args.get("cantmove") is True, _pids(args, "pids"), _pids(args, "cantmove_of")
+        )
         kept = [one._asdict() for one in self._service.processes.kept_files()]
         return {"processes": rows, "kept_files": kept, "node": self._service.cluster.own_node}
 
@@ -192,6 +198,14 @@ class AdminVerbs:
 
 async def _no_progress(_body: dict[str, Any]) -> None:
     return None
+
+
+def _pids(args: dict[str, Any], name: str) -> set[int] | None:
+    if (pids := args.get(name)) is None:
+        return None
+    if not isinstance(pids, list) or any(type(pid) is not int for pid in pids):
+        raise MosixError("bad-request", f"{name}: a list of PIDs is expected.", EXIT_USAGE)
+    return set(pids)
 
 
 def whole(args: dict[str, Any], name: str, default: int | None = None) -> int:

@@ -6,7 +6,7 @@ For a migrated process the request is forwarded to its host, whose balancer deci
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -20,6 +20,7 @@ from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.io.survey_thread import surveyed
 from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -81,7 +82,8 @@ class Explaining:
         away = next((process for process in self._migration.away() if pid in process.tree), None)
         if away is None:
             identity = process_facts.read_stat(pid).identity
-            here = self._explain_local(pid, node)
+            reasons = await surveyed(self._migration.cantmove, self._surveyed_for(pid))
+            here = self._explain_local(pid, node, reasons)
             here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
             here.text[1:1] = self._migration.instructions.history((pid, identity.start_ticks))
             here.text.extend(self.explain_start(pid))
@@ -117,7 +119,12 @@ class Explaining:
                 return _plain(self._explain_local(guest.pid, node))
         raise MosixError("no-such-process", f"Process {pid} of node {peer.node} is not here.", EXIT_NOT_FOUND)
 
-    def _explain_local(self, pid: int, node: int | None) -> Explained:
+    def _surveyed_for(self, pid: int) -> int:
+        """The process whose obstacles count: the root of its subtree, unless that is a guest."""
+        root = self._core.processes.root_of(pid)
+        return pid if self._facts is not None and self._facts.is_guest(root) else root
+
+    def _explain_local(self, pid: int, node: int | None, reasons: Sequence[str] = ()) -> Explained:
         now = time.monotonic()
         explanation = self._core.explain(pid, node, now)
         if pid in self._core.pauses:
@@ -125,10 +132,9 @@ class Explaining:
             return Explained(
                 pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms, enc_hook=as_text), PAUSED
             )
-        root = self._core.processes.root_of(pid)
         obstacles, cure = list[str](), ""
         if self._facts is not None and pid not in self._core.departures:
-            obstacles, cure = self._facts.obstacles(pid if self._facts.is_guest(root) else root, now)
+            obstacles, cure = self._facts.obstacles(self._surveyed_for(pid), now, reasons)
         reason = "; ".join(filter(None, (*obstacles, self._why_off())))
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
         lines = [first, *filter(None, [cure]), *explanation.lines]

@@ -9,7 +9,7 @@ import functools
 import itertools
 import math
 import os
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from balancer.candidates import LOCKED
@@ -109,7 +109,7 @@ class ProcessFactsOfHere:
         self._local_calls = LocalCalls()
         self._pool_tasks = PoolTasks()
         self._surveys = surveys.Surveys(migration)
-        self._channels = ChannelWatch()
+        self._channels = ChannelWatch(self._surveys.reader)
         self._in_the_kernel: set[tuple[int, int]] = set()
         self.forest = Forest({}, {})
         """The processes at the last sample."""
@@ -325,15 +325,20 @@ class ProcessFactsOfHere:
             elif sample.pid in shares:
                 sample.asked_cpus, sample.asked_bytes = shares[sample.pid]
 
-    def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
-        """Return the reasons that keep the balancer from moving this process now, and advice for its user."""
+    def obstacles(self, pid: int, now: float, reasons: Sequence[str] | None = None) -> tuple[list[str], str]:
+        """Return the reasons that keep the balancer from moving this process now, and advice for its user.
+
+        `reasons`: the result of its survey, if the caller could wait for that.
+        """
         guests = self._migration.guests()  # also those that have come since the last tick
         guest = next((one for one in guests if one.pid == pid), None)
         if guest is None and guest_group(pid) is not None:
             return [CHILD_OF_GUEST], ""
         entry = Sampler().look_at(pid, now) if guest is None else None
         found, cure = list[str](), ""
-        if guest is None and (reasons := self._migration.cantmove(pid)):
+        if guest is None and reasons is None:
+            reasons = self._surveys.reasons_if_quick(pid, now)
+        if guest is None and reasons:
             found, cure = [line := listed(reasons)], line.advice
         elif failure := self._failed.veto(pid, now):
             found = [failure]

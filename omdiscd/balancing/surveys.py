@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from concurrent.futures import Future
+from functools import partial
 from typing import Final, NamedTuple
 
 from balancer.reasons import NotMoved
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
+from migrated.probe.shared_readings import shared_cpu_s
 from migrated.probe.status import ProcessVanished
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.balancing.programs import DesktopClients
+from omdiscd.balancing.sampling.reader_thread import ReaderThread
 from omdiscd.balancing.sampling.sampler import Seen
 
 REASONS_FOR_S: Final = 5.0
@@ -24,6 +28,7 @@ SOONER: Final = 10
 MAX_SURVEYS: Final = 16
 """Processes surveyed per tick; the others wait for a later one."""
 NOT_SURVEYED: Final = NotMoved.NOT_SURVEYED()
+_Key = tuple[int, int, str]
 
 
 class SurveyResult(NamedTuple):
@@ -40,12 +45,16 @@ class Surveys:
 
     def __init__(self, migration: MigrationControl) -> None:
         self._migration = migration
-        self._known: dict[tuple[int, int, str], SurveyResult] = {}
+        self.reader = ReaderThread()
+        self._known: dict[_Key, SurveyResult] = {}
+        self._started: dict[_Key, Future[SurveyResult]] = {}
         self.begin_tick(0.0)
 
     def begin_tick(self, now: float) -> None:
-        """Renew the allowance of surveys."""
-        self._now, self._left, self._desktop = now, MAX_SURVEYS, DesktopClients()
+        """Renew the allowance of surveys, and take the results that came too late for their own tick."""
+        self._now, self._left = now, 0 if self.reader.is_behind(now) else MAX_SURVEYS
+        self._desktop = DesktopClients()
+        self._take_results()
         self._known = {key: one for key, one in self._known.items() if now < one.at + 2 * one.valid_s}
 
     def refused(self) -> set[int]:
@@ -54,21 +63,37 @@ class Surveys:
 
     def of(self, members: Sequence[Seen], *, is_urgent: bool) -> SurveyResult:
         """The survey of a subtree, whose root comes first.  An urgent one may exceed the tick's allowance."""
-        root, may_ask = members[0], is_urgent or self._left > 0
-        if (known := self._known.get(root.key)) is not None:
-            has_changed = known.servers.keys() != {one.pid for one in members}
-            if not may_ask or self._now < known.at + known.valid_s / (SOONER if has_changed else 1):
-                return known
-        if not may_ask:
-            return SurveyResult((NOT_SURVEYED,), {})
-        began_s = time.thread_time()
-        self._left -= len(members)
+        key, pids = members[0].key, [one.pid for one in members]
+        if (is_urgent or self._left > 0) and key not in self._started and self._is_due(key, pids):
+            self._left -= len(members)
+            self._started[key] = self.reader.start(self._now, partial(self._survey, pids, self._desktop))
+            self._take_results()
+        return self._known.get(key) or SurveyResult((NOT_SURVEYED,), {})
+
+    def reasons_if_quick(self, pid: int, now: float) -> Sequence[str]:
+        """A new survey of any process, for an explanation; empty if it takes longer than a tick would wait."""
+        if self.reader.is_behind(now):
+            return ()
+        started = self.reader.start(now, partial(self._migration.cantmove, pid))
+        return started.result() if started.done() else ()
+
+    def _is_due(self, key: _Key, pids: list[int]) -> bool:
+        if (known := self._known.get(key)) is None:
+            return True
+        return self._now >= known.at + known.valid_s / (1 if known.servers.keys() == set(pids) else SOONER)
+
+    def _survey(self, pids: list[int], desktop: DesktopClients) -> SurveyResult:
+        began_s = time.thread_time() - shared_cpu_s()
         try:
-            reasons = self._migration.cantmove(root.pid)
+            reasons = self._migration.cantmove(pids[0])
         except (ProcessVanished, OSError):
             reasons = [Why.ENDED()]
-        servers = {one.pid: self._desktop.server_of(one.pid) for one in members}
-        is_steady = known is not None and not (known.vetoes or reasons) and known.servers == servers
-        valid_s = max(MOVABLE_FOR_S if is_steady else REASONS_FOR_S, (time.thread_time() - began_s) / SURVEY_SHARE)
-        self._known[root.key] = SurveyResult(tuple(listed([why]) for why in reasons), servers, self._now, valid_s)
-        return self._known[root.key]
+        vetoes, servers = tuple(listed([why]) for why in reasons), {pid: desktop.server_of(pid) for pid in pids}
+        return SurveyResult(vetoes, servers, valid_s=(time.thread_time() - began_s) / SURVEY_SHARE)
+
+    def _take_results(self) -> None:
+        for key in [key for key, started in self._started.items() if started.done()]:
+            new, known = self._started.pop(key).result(), self._known.get(key)
+            is_steady = known is not None and not (known.vetoes or new.vetoes) and known.servers == new.servers
+            valid_s = max(MOVABLE_FOR_S if is_steady else REASONS_FOR_S, new.valid_s)
+            self._known[key] = new._replace(at=self._now, valid_s=valid_s)

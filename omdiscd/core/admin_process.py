@@ -129,6 +129,9 @@ class ProcessRulesTable:
     def __len__(self) -> int:
         return len(self._rules)
 
+    def __contains__(self, who: ProcessIdentity) -> bool:
+        return who in self._rules
+
     def identities(self) -> list[ProcessIdentity]:
         """The processes that have rules of their own."""
         return list(self._rules)
@@ -168,12 +171,16 @@ class ProcessRulesTable:
         elif not rules.exec:
             self._rules[who] = rules.without_decay()
 
+    def drop(self, who: ProcessIdentity) -> None:
+        """Forget a process that has exited."""
+        self._rules.pop(who, None)
+        self._programs.pop(who, None)
+
     def keep_only(self, alive: Container[ProcessIdentity]) -> dict[int, ProcessRules]:
         """Drop the processes that have exited, and return their rules by PID."""
         ended = {who.pid: rules for who, rules in self._rules.items() if who not in alive}
         for who in [who for who in self._rules if who not in alive]:
-            del self._rules[who]
-            self._programs.pop(who, None)
+            self.drop(who)
         return ended
 
 

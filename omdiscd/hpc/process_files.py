@@ -7,6 +7,11 @@ daemon when it is frozen.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+from collections.abc import Awaitable
+from typing import TypeVar
+
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import GuestHere, MoveTarget
 from omdiscd.admin.service import AdminService
@@ -19,6 +24,7 @@ from omprotocol.errors import MosixError
 from omprotocol.node_names import is_host, parse_number
 from omprotocol.static_map import MAX_NODE
 
+_Result = TypeVar("_Result")
 _PLAIN_SETTINGS = ("sigmig", "disclosure", "selected", "migfilter", "migpolicy", "miggroup")
 
 
@@ -54,8 +60,8 @@ def _process(service: AdminService, pid: int) -> Fixed:
     def set_mignodes(visitor: Visitor, text: str) -> None:
         _set(service, visitor, pid, "mignodes", numbers("mignodes", _numbered(service, "mignodes", text)))
 
-    def cantmove(_visitor: Visitor) -> str:
-        reasons = migration.cantmove(pid)
+    async def cantmove(_visitor: Visitor) -> str:
+        reasons = await _uninterrupted(processes.reasons(pid))
         return ", ".join(reasons) + "\n" if reasons else ""
 
     files = {
@@ -149,10 +155,20 @@ def _set(service: AdminService, visitor: Visitor, pid: int, name: str, value: ob
     service.processes.set(process_facts.process_of(pid), name, value, visitor.uid, visitor.is_admin)
 
 
-def _go(service: AdminService, visitor: Visitor, pid: int, name: str, text: str) -> None:
+async def _go(service: AdminService, visitor: Visitor, pid: int, name: str, text: str) -> None:
     to = _destination(service, name, text)
     service.processes.check_owner(pid, visitor.uid, visitor.is_admin)
+    await _uninterrupted(service.check_move(pid, to))
     service.start_move(pid, to)
+
+
+async def _uninterrupted(work: Awaitable[_Result]) -> _Result:
+    """A signal does not interrupt a survey, because programs do not expect EINTR from these files."""
+    survey = asyncio.ensure_future(work)
+    while not survey.done():
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.wait([survey])
+    return survey.result()
 
 
 def _numbered(service: AdminService, name: str, text: str) -> str:

@@ -37,6 +37,7 @@ from omdiscd.configuration.sections import MigrationForm
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.program_keys import program_of
+from omdiscd.io.survey_thread import surveyed
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.instructions import InstructionMoves
 from omdiscd.migration.precedence import Rank, Turns
@@ -459,7 +460,7 @@ class Migration:
 
     async def _cantmove(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_process_or_deputy(args.get("pid"))
-        reasons = self.service.reasons(facts.pid)
+        reasons = await surveyed(self.service.reasons, facts.pid)
         return {"pid": facts.pid, "reasons": reasons, "causes": [reason.to_wire() for reason in reasons]}
 
     async def _list_away(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:

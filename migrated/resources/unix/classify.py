@@ -15,6 +15,7 @@ from migrated.core.reasons.staying import Why
 from migrated.linux.queues import unsent_bytes
 from migrated.probe.fds import Descriptor, socket_links
 from migrated.probe.other_holders import descriptors_elsewhere
+from migrated.probe.shared_readings import read_once
 from migrated.probe.sockets.fds_in_flight import sockets_with_descriptors
 from migrated.probe.sockets.state import copy_socket
 from migrated.probe.sockets.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
@@ -28,7 +29,7 @@ def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
     """
     with contextlib.suppress(OSError):
         if any(entry.kind == "socket" for entry in descriptors):
-            return unix_sockets()
+            return read_once(unix_sockets)
     return {}
 
 
@@ -44,11 +45,8 @@ def internal_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]
 
 def with_external_sockets(table: list[Descriptor], known: dict[int, UnixSocket], pairs: set[int]) -> list[Descriptor]:
     """The table, with kind "unix" for sockets that are connected to, or reachable by, other processes at home."""
-    external = {
-        inode
-        for inode, one in known.items()
-        if (one.is_connected or one.listens or _is_named(one)) and inode not in pairs
-    }
+    own = (known[entry.inode] for entry in table if entry.inode in known)
+    external = {one.inode for one in own if one.is_connected or one.listens or _is_named(one)} - pairs
     return [
         msgspec.structs.replace(entry, kind="unix") if entry.kind == "socket" and entry.inode in external else entry
         for entry in table

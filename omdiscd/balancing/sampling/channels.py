@@ -8,13 +8,16 @@ import os
 import re
 import stat
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
+from concurrent.futures import Future
 from typing import Final
 
 from balancer.subtrees import OpenChannels
 from migrated.linux.procfs import read_proc
 from migrated.probe.maps import SEMAPHORE_PREFIX
+from migrated.probe.shared_readings import read_once, shared_cpu_s
 from migrated.probe.sockets.unix_diag import unix_sockets
+from omdiscd.balancing.sampling.reader_thread import ReaderThread
 from omdiscd.balancing.sampling.sampler import Seen, age_s
 
 READ_PER_TICK: Final = 32
@@ -32,7 +35,9 @@ _SHARED_WRITABLE: Final = re.compile(r" rw.s \w+ (\S+ \d+) +(.*)")
 class ChannelWatch:
     """Keeps the latest reading of each process."""
 
-    def __init__(self) -> None:
+    def __init__(self, reader: ReaderThread | None = None) -> None:
+        self._reader = reader or ReaderThread()
+        self._started: dict[tuple[int, int, str], tuple[Seen, Future[tuple[OpenChannels, float]]]] = {}
         self._known: dict[tuple[int, int, str], tuple[float, OpenChannels, float]] = {}
         """Until when the reading holds, the reading, and its time."""
         self._renewed: dict[int, tuple[float, int]] = {}
@@ -46,24 +51,36 @@ class ChannelWatch:
         """The channels by PID, without the processes whose turn has not come yet."""
         self._known = {key: known for key, known in self._known.items() if now < known[0] + LONGEST_S}
         self._renewed = {pid: seen for pid, seen in self._renewed.items() if now < seen[0] + RENEWING_S}
+        self._take_results(uptime, now)
         groups = {group for _, group in self._renewed.values()}
-        found, left, peers = {}, READ_PER_TICK, functools.cache(_socket_peers)
+        found, left = {}, 0 if self._reader.is_behind(now) else READ_PER_TICK
         for entry in entries:
             known = self._known.get(entry.key)
-            if left and (known is None or now >= (known[2] + SHORTEST_S if entry.group in groups else known[0])):
-                began_s, left = time.thread_time(), left - 1
-                channels = _read(entry.pid, peers)
-                if any(_SEGMENTS in key for key in channels.memory.difference(known[1].memory if known else ())):
-                    self._renewed[entry.pid] = now, entry.group
-                least_s = max(SHORTEST_S, (time.thread_time() - began_s) / READING_SHARE)
-                valid_s = max(least_s, min(age_s(entry, uptime), LONGEST_S))
-                known = self._known[entry.key] = now + valid_s, channels, now
-            if known is not None:
+            is_due = known is None or now >= (known[2] + SHORTEST_S if entry.group in groups else known[0])
+            if left and is_due and entry.key not in self._started:
+                left -= 1
+                self._started[entry.key] = entry, self._reader.start(now, functools.partial(_timed_read, entry.pid))
+                self._take_results(uptime, now)
+            if (known := self._known.get(entry.key)) is not None:
                 found[entry.pid] = known[1]
         return found
 
+    def _take_results(self, uptime: float, now: float) -> None:
+        for key in [key for key, (_, started) in self._started.items() if started.done()]:
+            entry, started = self._started.pop(key)
+            (channels, cpu_s), known = started.result(), self._known.get(key)
+            if any(_SEGMENTS in name for name in channels.memory.difference(known[1].memory if known else ())):
+                self._renewed[entry.pid] = now, entry.group
+            valid_s = max(SHORTEST_S, cpu_s / READING_SHARE, min(age_s(entry, uptime), LONGEST_S))
+            self._known[key] = now + valid_s, channels, now
 
-def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
+
+def _timed_read(pid: int) -> tuple[OpenChannels, float]:
+    began_s = time.thread_time() - shared_cpu_s()
+    return _read(pid), time.thread_time() - began_s
+
+
+def _read(pid: int) -> OpenChannels:
     """Touches none of the process's files, whose server might not answer."""
     try:
         numbers = os.listdir(f"/proc/{pid}/fd")[:_DESCRIPTORS_MAX]
@@ -80,7 +97,7 @@ def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
                 standard_input = inode
             if found[1] == "pipe":  # the mode of the link is that of the descriptor
                 (writes if os.lstat(path).st_mode & stat.S_IWUSR else reads).add(inode)
-            elif peer := peers().get(inode):
+            elif peer := _peer_of(inode):
                 reads.add(inode)
                 writes.add(peer)
     memory = frozenset(
@@ -89,8 +106,8 @@ def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
     return OpenChannels(frozenset(reads), frozenset(writes), memory, standard_input)
 
 
-def _socket_peers() -> dict[int, int]:
+def _peer_of(inode: int) -> int:
     try:
-        return {inode: one.peer for inode, one in unix_sockets().items()}
+        return found.peer if (found := read_once(unix_sockets).get(inode)) else 0
     except OSError:  # without sock_diag, the survey keeps a process with sockets at home
-        return {}
+        return 0

@@ -17,6 +17,8 @@ from migrated.linux.procfs import read_proc
 from migrated.probe.status import read_schedstat, state_of
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
 
+NEW_PER_SCAN = 400
+"""Of more new processes, the latest and their ancestors are read first, and the others in the next scans."""
 _IDLE_EVERY = 4
 _ASLEEP_EVERY = 16
 _ASLEEP_AFTER = 4  # consecutive idle samples
@@ -92,13 +94,18 @@ class Sampler:
         lately = {pid for pid, one in self._seen.items() if one.active_at and now - one.active_at < _LATELY_S} - {1}
         watched = [pid for pid, one in self._seen.items() if not one.busy and (pid in lately or one.parent in lately)]
         due = set(watched[-_LATELY_MAX:])
-        for pid in sorted(pids - self._kernel):
+        postponed = set(sorted(pids - self._kernel - self._seen.keys())[:-NEW_PER_SCAN])
+        for pid in sorted(pids - self._kernel - postponed):
             before = self._seen.get(pid)
             if before is not None and not before.busy and pid not in due:
                 every = _ASLEEP_EVERY if before.idle_looks >= _ASLEEP_AFTER else _IDLE_EVERY
                 if (pid + self._scan_count) % every:
                     continue
             self._sample(pid, before, now)
+        while postponed and (parents := postponed.intersection(one.parent for one in self._seen.values())):
+            postponed -= parents
+            for pid in parents:
+                self._sample(pid, None, now)
         return [self._seen[pid] for pid in sorted(self._seen) if self._seen[pid].busy or pid in always]
 
     def look_at(self, pid: int, now: float) -> Seen | None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import os
+import itertools
 from collections.abc import Collection
 from typing import Final
 
-from migrated.probe.maps import SEMAPHORE_PREFIX, MapsLine, maps_lines
+from migrated.probe.maps import SEMAPHORE_PREFIX, MapsLine, mapped_ids, maps_lines
+from migrated.probe.shared_readings import possible_holders
 
 SEMAPHORE_BYTES: Final = 32
 """The size of a sem_t, and so of the file of a named semaphore."""
@@ -29,10 +30,10 @@ def semaphores_of(pid: int) -> list[MapsLine]:
 def mapped_elsewhere(pids: Collection[int], wanted: set[FileId], likely: int) -> set[FileId]:
     """Those of `wanted` that a process outside `pids` maps.  The process `likely` is looked at first."""
     found: set[FileId] = set()
-    for pid in (likely, *(int(name) for name in os.listdir("/proc") if name.isdigit())):
-        if found == wanted:
-            break
+    for pid in itertools.chain([likely], possible_holders(mapped_ids, wanted)):
         if pid not in pids:
             with contextlib.suppress(OSError):  # the process has exited
                 found |= wanted.intersection(map(file_id, maps_lines(pid, SEMAPHORE_PREFIX)))
+        if found == wanted:
+            break
     return found
