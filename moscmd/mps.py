@@ -16,7 +16,8 @@ from typing import Any
 
 from moscmd.command import VERSION, print_json, printable, run
 from moscmd.process_places import Places, ProcessPlace, ask_places
-from moscmd.process_use import use_of, with_true_use
+from moscmd.process_use import use_of, with_fields
+from moscmd.ps_columns import WORD, cells, field_of
 from omprotocol.at_home import require_home
 from omprotocol.checkpoint_list import protection_notice
 from omprotocol.control import request
@@ -32,6 +33,7 @@ OMINFO = ("user", "comm", "pid")
 OMINFOL = ("user", "comm", "pid", "ppid", "pri", "ni", "pcpu", "pmem", "size", "rss", "stat", "start_time", "time")
 _CELLS = re.compile(r"[^\n\t]+")
 """The output of ps without its own separators."""
+_BY_PID = re.compile(r"(-?[pq]|--(quick-)?pid=?)[\d,]*")
 SORT_KEYS = ("node", "where", "nmigs", "lock", "cantmove", "cant")
 HELP = """Show processes like ps, and on which node each runs (column N#; 0: here, -1: openMosix is off).
 Guests from other nodes are left out.
@@ -75,14 +77,16 @@ def _mps(arguments: Sequence[str]) -> int:
         return _ominfo(rest, is_long, "--json" in own, with_recovery="--recovery" in own)
     order, rest = _own_sort(rest)
     listed = _ps(rest)
-    places = _ask_places(with_cantmove="cant" in order)
+    shown = [pid for pid, _ in _pids_and_lines(_lines(listed.stdout)) if pid is not None]
+    places = _ask_places(rest, shown, with_cantmove="cant" in order)
     print(_CELLS.sub(lambda found: printable(found[0]), with_column(listed.stdout, places, order)), end="", flush=True)
     _print_notices(places, with_ended=False)
     return listed.returncode
 
 
-def _ask_places(*, with_cantmove: bool) -> Places:
-    places = ask_places(with_cantmove)
+def _ask_places(arguments: list[str], shown: list[int], *, with_cantmove: bool) -> Places:
+    """Unless the processes were chosen by PID, there are also notices about others."""
+    places = ask_places(with_cantmove, shown, only_shown=any(map(_BY_PID.fullmatch, arguments)))
     if places.failure and places.has_daemon:
         print(f"mps: it is not known where the processes run. {printable(places.failure)}", file=sys.stderr)
     return places
@@ -118,32 +122,27 @@ def with_column(text: str, places: Places, order: str = "") -> str:
     `order` is one of SORT_KEYS, prefixed with "-" for descending order. If it is empty, ps's order is kept.
     """
     lines = _lines(text)
-    header = lines[0].split() if lines else []
-    if "PID" not in header:
+    titles = list(WORD.finditer(lines[0]))
+    if all(title[0] != "PID" for title in titles):
         return text
-    pid_field = header.index("PID")
-    after = header.index("TTY") if "TTY" in header else pid_field
-    column = _end_of_column(lines[0], after)
-    out = [_insert(lines[0], column, after, COLUMN)]
+    out, rows = [_insert(lines[0], titles, COLUMN)], _pids_and_lines(lines)
     if order:
-        key = order.lstrip("+-")
-        lines[1:] = sorted(
-            lines[1:], key=lambda line: _place_value(places, line.split(), pid_field, key), reverse=order[0] == "-"
-        )
-    for line in lines[1:]:
-        fields = line.split(None, max(pid_field, after) + 1)
-        pid = fields[pid_field] if len(fields) > pid_field else ""
-        if not pid.isdecimal():
-            out.append(_insert(line, column, after, ""))
-            continue
-        if _is_left_out(int(pid), places):
-            continue
-        shown = _insert(line, column, after, str(places.node(int(pid))))
-        place = places.of(int(pid))
-        if place.cpu_s is not None or place.rss_bytes is not None:
-            shown = with_true_use(shown, out[0].split(), use_of(place, int(pid)))
-        out.append(shown)
+        rows.sort(key=lambda row: _place_value(places, row[0], order.lstrip("+-")), reverse=order[0] == "-")
+    for pid, line in rows:
+        if pid is None:
+            out.append(_insert(line, titles, ""))
+        elif not _is_left_out(pid, places):
+            use = use_of(places.of(pid), pid)
+            fields = {title: field for title in use if (field := field_of(line, titles, title))}
+            out.append(_insert(with_fields(line, fields, use), titles, str(places.node(pid))))
     return "\n".join(out) + "\n"
+
+
+def _pids_and_lines(lines: list[str]) -> list[tuple[int | None, str]]:
+    """The lines after the header, each with its PID if it has one."""
+    titles = list(WORD.finditer(lines[0]))
+    fields = ((field_of(line, titles, "PID"), line) for line in lines[1:])
+    return [(int(field[0]) if field and field[0].isdecimal() else None, line) for field, line in fields]
 
 
 def _lines(text: str) -> list[str]:
@@ -157,41 +156,27 @@ def _is_left_out(pid: int, places: Places) -> bool:
     return places.hides(pid) or (has_ended and any(place.where for place in places.by_pid.values()))
 
 
-def _end_of_column(header: str, index: int) -> int:
-    words = header.split()
-    start = 0
-    for position, word in enumerate(words):
-        start = header.index(word, start)
-        if position == index:
-            break
-        start += len(word)
-    return start + (TTY_WIDTH if words[index] == "TTY" else len(words[index]))
-
-
-def _insert(line: str, column: int, index: int, text: str) -> str:
-    # A field wider than its column shifts the rest of the line. In that case find the position by counting fields.
-    is_aligned = line[column : column + 1] == " " and len(line[:column].split()) == index + 1
-    if not is_aligned:
-        column = 0
-        for _ in range(index + 1):
-            while column < len(line) and line[column] == " ":
-                column += 1
-            while column < len(line) and line[column] != " ":
-                column += 1
-    return f"{line[:column]} {text:>{COLUMN_WIDTH}}{line[column:]}"
+def _insert(line: str, titles: list[re.Match[str]], text: str) -> str:
+    terminal = next((title for title in titles if title[0] == "TTY"), None)
+    field = field_of(line, titles, "TTY" if terminal else "PID")
+    end = field.end() if field else len(line)
+    if terminal and field:  # go on to the end of its padding, but leave one blank
+        blanks = len(line[end:]) - len(line[end:].lstrip(" "))
+        padding = max(0, terminal.start() + TTY_WIDTH - cells(line[:end]))
+        end += min(padding, blanks - 1) if line[end:] else padding
+    return f"{line[:end]:<{end}} {text:>{COLUMN_WIDTH}}{line[end:]}"
 
 
 def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery: bool) -> int:
     own_sort, rest = _own_sort(arguments)
     names = OMINFOL if is_long else OMINFO
-    formats = [
-        part for name in names for part in ("-o", f"{name}:{_WIDTHS.get(name, 8)}=" if name in _WIDTHS else f"{name}=")
-    ]
-    listed = _ps([*rest, *formats])
+    plain = [name for name in names if name not in ("user", "comm")]
+    listed = _ps([*rest, "-ww", *(f"-o{name}=" for name in (*plain, f"user:{_USER_WIDTH}", "comm"))])
     if listed.returncode and not listed.stdout:
         return listed.returncode
-    places = _ask_places(with_cantmove=True)
-    rows = [_row(line, names, places) for line in _lines(listed.stdout) if line.strip()]
+    rows = [_fields(line, names, plain) for line in _lines(listed.stdout) if line.strip()]
+    places = _ask_places(rest, [int(row["pid"]) for row in rows if row["pid"].isdecimal()], with_cantmove=True)
+    rows = [_row(row, places) for row in rows]
     rows = [row for row in rows if not (row["pid"].isdecimal() and _is_left_out(int(row["pid"]), places))]
     if own_sort:
         rows.sort(key=lambda row: _sort_value(row, own_sort.lstrip("+-")), reverse=own_sort.startswith("-"))
@@ -204,7 +189,7 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery
     return listed.returncode
 
 
-_WIDTHS = {"user": 32, "comm": 32}
+_USER_WIDTH = 64
 _TRUE_USE = {"time": "TIME", "pcpu": "%CPU", "rss": "RSS", "pmem": "%MEM"}
 
 
@@ -215,26 +200,22 @@ def _own_sort(arguments: list[str]) -> tuple[str, list[str]]:
     return own[-1][7:] if own else "", [word for word in arguments if word not in own]
 
 
-def _place_value(places: Places, fields: list[str], pid_field: int, key: str) -> Any:
-    pid = fields[pid_field] if len(fields) > pid_field else ""
-    place = places.of(int(pid)) if pid.isdecimal() else ProcessPlace()
+def _place_value(places: Places, pid: int | None, key: str) -> Any:
+    place = ProcessPlace() if pid is None else places.of(pid)
     values = {"nmigs": place.nmigs, "lock": place.lock, "cantmove": place.movability, "cant": place.movability}
     return values.get(key, place.where)
 
 
-def _row(line: str, names: tuple[str, ...], places: Places) -> dict[str, Any]:
-    row: dict[str, Any] = {}
-    position = 0
-    for name in names:
-        width = _WIDTHS.get(name)
-        if width is not None:
-            row[name], position = line[position : position + width].strip(), position + width
-            continue
-        while position < len(line) and line[position] == " ":
-            position += 1
-        end = line.find(" ", position)
-        end = len(line) if end < 0 else end
-        row[name], position = line[position:end], end + 1
+def _fields(line: str, names: tuple[str, ...], plain: list[str]) -> dict[str, Any]:
+    """A line has the `plain` columns first.  The user and the name, which can have blanks, come last."""
+    *words, rest = line.split(None, len(plain))
+    found = dict(zip(plain, words, strict=False))
+    user, _, name = rest.partition("  ")  # ps pads the user's name
+    found |= {"user": user, "comm": name.strip()}
+    return {name: found.get(name, "") for name in names}
+
+
+def _row(row: dict[str, Any], places: Places) -> dict[str, Any]:
     place: ProcessPlace = places.of(int(row["pid"])) if row["pid"].isdecimal() else ProcessPlace()
     node = places.node(int(row["pid"])) if row["pid"].isdecimal() else 0
     if place.cpu_s is not None or place.rss_bytes is not None:

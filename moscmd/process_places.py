@@ -6,6 +6,7 @@ Uses one `process.list` request and never reads the hpc tree. Without a daemon, 
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from omprotocol.control import request
@@ -16,6 +17,8 @@ from omprotocol.timeouts import scaled
 
 ANSWER_S = scaled(30.0)
 """Generous, because finding out why processes cannot move reads much of /proc on a busy node."""
+_PIDS_MAX = 4096
+"""So many fit into one request."""
 NOT_CONFIGURED = -1
 """Shown in place of a node number when openMosix does not run here."""
 
@@ -99,11 +102,19 @@ class Places:
         return NOT_CONFIGURED if self.failure else self.of(pid).where
 
 
-def ask_places(with_cantmove: bool = False) -> Places:
-    """Ask the daemon where the processes run. A failed request sets `failure` instead of raising."""
-    earlier = local_pids()
+def ask_places(
+    with_cantmove: bool = False, shown: Collection[int] | None = None, *, only_shown: bool = False
+) -> Places:
+    """Ask the daemon where the processes run. A failed request sets `failure` instead of raising.
+
+    The daemon finds out why a process cannot move only for those in `shown`, if that is given.
+    """
+    args: dict[str, object] = {"cantmove": with_cantmove}
+    if shown is not None and len(shown) <= _PIDS_MAX:
+        args["pids" if only_shown else "cantmove_of"] = list(shown)
+    earlier = frozenset(shown) if only_shown and shown is not None else local_pids()
     try:
-        answer = request("process.list", {"cantmove": with_cantmove}, timeout_s=ANSWER_S)
+        answer = request("process.list", args, timeout_s=ANSWER_S)
     except MosixError as error:
         return Places(failure=error.message, has_daemon=error.exit_status != EXIT_NO_DAEMON)
     rows, local = answer["processes"], (None, answer.get("node"))

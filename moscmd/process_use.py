@@ -8,10 +8,10 @@ from __future__ import annotations
 import os
 import re
 import time
+from collections.abc import Mapping
 
 from moscmd.process_places import ProcessPlace
-
-_FIELD = re.compile(r"\S+")
+from moscmd.ps_columns import WORD
 
 
 def use_of(place: ProcessPlace, pid: int) -> dict[str, str]:
@@ -28,10 +28,14 @@ def use_of(place: ProcessPlace, pid: int) -> dict[str, str]:
 
 
 def with_true_use(line: str, titles: list[str], use: dict[str, str]) -> str:
-    """Replace the fields named in `use` in a line of ps output, keeping the alignment where they fit."""
+    """Like `with_fields`, for a line that has one word for each title before its command."""
     last = next((titles.index(name) for name in ("COMMAND", "CMD") if name in titles), len(titles))
-    fields = list(_FIELD.finditer(line))[:last]
-    for title, field in reversed(list(zip(titles, fields, strict=False))):
+    return with_fields(line, dict(zip(titles[:last], WORD.finditer(line), strict=False)), use)
+
+
+def with_fields(line: str, fields: Mapping[str, re.Match[str]], use: dict[str, str]) -> str:
+    """Replace the `fields` whose titles are in `use` in a line of ps output, keeping the alignment where they fit."""
+    for title, field in sorted(fields.items(), key=lambda item: -item[1].start()):
         text = use.get(title)
         if text is None:
             continue

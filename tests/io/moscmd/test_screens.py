@@ -77,6 +77,26 @@ async def test_mps_escapes_a_name(
     assert str(process.pid) in row.split()
 
 
+@pytest.mark.needs("ps")
+async def test_mps_has_only_the_shown_processes_surveyed(bench: CommandBench, monkeypatch: pytest.MonkeyPatch) -> None:
+    surveyed: list[int] = []
+    monkeypatch.setattr(bench.migration, "cantmove", lambda pid: surveyed.append(pid) or [])
+    await bench.say(mps.main, "--json", "-p", str(os.getpid()))
+    assert surveyed == [os.getpid()]
+
+
+@pytest.mark.needs("ps")
+async def test_mps_finds_the_pid_behind_a_name_with_blanks(bench: CommandBench, tmp_path: Path) -> None:
+    bench.migration.away_list = [ProcessAway(os.getpid(), 3, 2)]
+    (program := tmp_path / f"part {os.getpid()}").symlink_to("/bin/cat")
+    with subprocess.Popen([program], stdin=subprocess.PIPE) as process:
+        said = await bench.say(mps.main, "-o", "comm,pid", "-p", f"{os.getpid()},{process.pid}")
+    assert dict(line.split()[-2:] for line in said.out.splitlines()[1:]) == {
+        str(os.getpid()): "3",
+        str(process.pid): "0",
+    }
+
+
 @pytest.mark.parametrize("options", [[], ["--ominfo"]])
 @pytest.mark.needs("ps")
 async def test_mps_says_that_the_daemon_is_silent(
