@@ -11,8 +11,6 @@ rm -f "$library"/venv/bin/*ctivate*
 rm -f "$library"/venv/bin/cffi-gen-src "$library"/venv/bin/idna "$library"/venv/bin/markdown-it \
     "$library"/venv/bin/pygmentize "$library/installed-files"
 find "$library" -type f \( -name '*.so' -o -name '*.so.*' -o -name criu \) -exec strip --strip-unneeded {} +
-mkdir "$stage/usr/share/openmosix/examples"
-(cd "$root/examples" && cp Makefile part.c analysis.* simulate "$stage/usr/share/openmosix/examples")
 find "$stage/usr/share/man" -type f ! -name '*.gz' -exec gzip -9n {} +
 find "$stage" -type d -exec chmod 755 {} +
 chmod -R go-w,u+rwX,go+rX "$stage"

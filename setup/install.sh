@@ -14,6 +14,7 @@ root=$(cd "$here/.." && pwd)
 . "$here/commands.sh"
 . "$here/venv.sh"
 . "$here/daemon.sh"
+. "$here/boot.sh"
 
 action=${1:-}
 prefix=${2:-/usr/local}
@@ -104,6 +105,17 @@ install_completions() { # SHELL DIRECTORY
     for file in "$root/packaging/completions/$1"/*; do install_file 644 "$file" "$prefix/$2/$(basename "$file")"; done
 }
 
+install_manual() {
+    for page in "$root"/README.md "$root"/docs/*.md "$root"/docs/*.svg "$root"/docs/*/*.md; do
+        if [ -f "$page" ]; then install_file 644 "$page" "$prefix/share/doc/openmosix/${page#"$root"/}"; fi
+    done
+    for name in Makefile part.c analysis.py analysis.ipynb simulate; do
+        mode=644
+        if [ -x "$root/examples/$name" ]; then mode=755; fi
+        if [ -f "$root/examples/$name" ]; then install_file $mode "$root/examples/$name" "$prefix/share/openmosix/examples/$name"; fi
+    done
+}
+
 install_support_files() {
     for page in "$root"/docs/man/*.[1-8]; do
         install_file 644 "$page" "$prefix/share/man/man${page##*.}/$(basename "$page")"
@@ -128,7 +140,12 @@ install_support_files() {
 
 # After the removal of an earlier release's files, whose names in /etc/init.d may lead to the same place.
 install_init_scripts() {
-    for script in openmosix omdiscd; do install_file 755 "$root/init.d/$script" "$init_scripts/$script"; done
+    for script in openmosix omdiscd; do
+        install_file 755 "$root/init.d/$script" "$prefix/share/openmosix/init.d/$script"
+        if [ -n "$destination" ] || ! init_scripts_break_systemctl; then
+            install_file 755 "$root/init.d/$script" "$init_scripts/$script"
+        fi
+    done
     if [ -d "$destination/etc/init.d" ]; then find "$destination/etc/init.d" -maxdepth 0 -type d -empty -delete; fi
 }
 
@@ -150,6 +167,7 @@ activate() {
     elif find_daemon "$library"; then
         fail "installed, but omdiscd (pid $daemon) still is the previous release"
     elif [ "$action" = install-and-start ]; then
+        has_systemd || enable_at_boot || fail "installed, but the node could not be set to start at boot"
         $start || fail "installed, but '$start' has failed"
         say "installed and started"
     else
@@ -172,6 +190,7 @@ install_all() {
     [ -n "$destination" ] || pause_daemon "$library" || true
     install_library
     install_commands
+    install_manual
     install_support_files
     if [ -e "$list" ]; then grep -vxFf "$new/installed-files" "$list" | remove_files; fi
     install_init_scripts
@@ -187,6 +206,8 @@ deactivate() {
             if grep -q $unit "$list"; then systemctl disable --quiet --now $unit; fi
         done
         systemctl disable --quiet --now openmosix.service && systemctl disable --quiet --now omdiscd.service || return
+    else
+        disable_at_boot omdiscd.service openmosix.service || return
     fi
     if find_daemon "$library"; then PATH=$prefix/sbin:$prefix/bin:$PATH sh "$root/init.d/openmosix" stop; fi
 }
@@ -196,6 +217,7 @@ uninstall_all() {
     [ -n "$destination" ] || deactivate || fail "could not stop openMosix; nothing was removed"
     remove_files <"$list"
     rm -rf "$destination$library"
+    find "$base/share" -depth \( -path "$base/share/openmosix*" -o -path "$base/share/doc/openmosix*" \) -type d -empty -delete
     if [ -z "$destination" ] && has_systemd; then systemctl daemon-reload; fi
     say "removed; /etc/openmosix and /var/lib/openmosix, which hold your key and journal, were kept"
 }

@@ -3,6 +3,7 @@
 Usage: parts.py DIRECTORY FILE..., with the tree's usr/lib/openmosix, and the files that it has from this machine.
 """
 
+import json
 import platform
 import re
 import shutil
@@ -48,6 +49,9 @@ _HEAD = """\
 The parts of this installation, each with its main licence. The full terms are in licences/, and for Python packages in
 venv/lib/*/site-packages/*.dist-info. A part from a distribution has the name and version of its source package.
 Debian keeps every version of those, and of criu, at https://snapshot.debian.org/package/NAME/.
+A part whose origin is "in PACKAGE" is built into that Python package, and no advisory of Debian covers it.
+Built-in code that states no version has no row: llhttp in aiohttp, upb in protobuf, and the Rust crates in iced-x86
+and netifaces2.
 
 """
 
@@ -66,6 +70,20 @@ def python_packages(site: Path) -> Iterator[Part]:
         classes = [one.split(" :: ")[-1] for one in fields.get_all("Classifier", []) if one.startswith("License ::")]
         licence = fields.get("License-Expression") or fields.get("License") or ", ".join(classes)
         yield Part(package.name, package.version, "Python package", licence.partition("\n")[0] or "see its dist-info")
+
+
+def built_in_parts(site: Path) -> Iterator[Part]:
+    """The libraries inside the Python packages: those that their SBOMs list, and those that report a version."""
+    from uvloop.loop import libuv_get_version  # type: ignore[attr-defined]
+    from zlib_ng.zlib_ng import ZLIBNG_RUNTIME_VERSION
+
+    yield Part("libuv", ".".join(map(str, libuv_get_version().to_bytes(3))), "in uvloop", "MIT")
+    yield Part("zlib-ng", ZLIBNG_RUNTIME_VERSION, "in zlib-ng", "Zlib")
+    for sbom in site.glob("*.dist-info/sboms/*.json"):
+        origin = f"in {sbom.parents[1].name.partition('-')[0]}"
+        for one in json.loads(sbom.read_text()).get("components", []):
+            stated = " AND ".join(entry["expression"] for entry in one.get("licenses", []) if "expression" in entry)
+            yield Part(one["name"], one["version"], origin, stated or LICENCES.get(one["name"], "see its SBOM"))
 
 
 def _output(*command: str | Path) -> str:
@@ -104,6 +122,7 @@ def main(library: Path, files: list[str]) -> None:
         Part("criu", criu, "criu.org", "GPL-2.0-only AND LGPL-2.1-only"),
         *sorted({_system_part(package, licences) for package in packages}),
         *sorted(python_packages(site)),
+        *sorted(set(built_in_parts(site))),
     ]
     (library / "PARTS").write_text(_HEAD + "".join("{:20}  {:26}  {:15}  {}\n".format(*row) for row in rows))
 

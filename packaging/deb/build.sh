@@ -25,11 +25,7 @@ else
 fi
 
 documents=$stage/usr/share/doc/openmosix
-install -d -m 755 "$documents"
 install -m 644 "$here/copyright" "$documents/copyright"
-for page in "$root"/README.md "$root"/docs/admin/*.md "$root"/docs/user/*.md; do
-    install -D -m 644 "$page" "$documents/${page#"$root"/}"
-done
 printf 'openmosix (%s) unstable; urgency=medium\n\n  * openMosix in user space.\n\n -- %s  %s\n' "$version" \
     "openMosix maintainers <maintainers@openmosix.invalid>" "$(date -R -u -d @"${SOURCE_DATE_EPOCH:-0}")" |
     gzip -9n >"$documents/changelog.Debian.gz"

@@ -25,4 +25,4 @@ else
 fi
 rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $output" --define "stage $stage" \
     --define "om_version $version" --define "om_daemon_sh $root/setup/daemon.sh" \
-    --define "om_requires $requires" "$here/openmosix.spec"
+    --define "om_boot_sh $root/setup/boot.sh" --define "om_requires $requires" "$here/openmosix.spec"

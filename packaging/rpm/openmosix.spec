@@ -15,6 +15,9 @@ Suggests:       iproute, nftables
 %define debug_package %{nil}
 %define __os_install_post %{nil}
 
+%define om_init_scripts /usr/share/openmosix/init.d
+%define om_link_init_scripts init_scripts_break_systemctl || { mkdir -p /etc/rc.d/init.d && ln -sf %{om_init_scripts}/* /etc/rc.d/init.d; }
+
 %description
 Every machine runs one daemon. The daemons find each other and move running, unmodified processes to where they run
 best; a process that has moved keeps its PID, terminal, files and sockets at its home node. The commands are those of
@@ -25,9 +28,8 @@ cp -a %{stage}/. %{buildroot}/
 mkdir -p %{buildroot}/usr/lib/systemd
 mv %{buildroot}/lib/systemd/system %{buildroot}/usr/lib/systemd/system
 rm -rf %{buildroot}/lib
-# /etc/init.d is a link that belongs to chkconfig. A directory there breaks that package.
-mkdir -p %{buildroot}/etc/rc.d
-if [ -d %{buildroot}/etc/init.d ]; then mv %{buildroot}/etc/init.d %{buildroot}/etc/rc.d; fi
+# Whether the init scripts may be in their usual place depends on the machine; see below.
+rm -rf %{buildroot}/etc/init.d %{buildroot}/etc/rc.d
 
 %pre
 %include %{om_daemon_sh}
@@ -37,35 +39,40 @@ if [ "$1" -gt 1 ]; then pause_daemon /usr/lib/openmosix || :; fi
 getent group openmosix >/dev/null || groupadd --system openmosix
 install -d -m 755 /etc/openmosix /var/lib/openmosix
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
-if [ "$1" -gt 1 ]; then
-    : # The daemon starts again after the transaction.
-elif [ -d /run/systemd/system ]; then
-    systemctl enable --now omdiscd.service openmosix.service || :
-elif command -v chkconfig >/dev/null; then
-    chkconfig --add openmosix
+%include %{om_boot_sh}
+# After an upgrade, the daemon starts again at the end of the transaction.
+if [ "$1" = 1 ]; then
+    %{om_link_init_scripts}
+    enable_at_boot || echo "openMosix will not start at boot. Run: systemctl enable omdiscd openmosix" >&2
+    if [ -d /run/systemd/system ]; then
+        systemctl start omdiscd.service openmosix.service || echo "openMosix did not start; see journalctl -u omdiscd." >&2
+    fi
 fi
 
 %preun
+%include %{om_boot_sh}
 if [ "$1" = 0 ]; then
-    if [ -d /run/systemd/system ]; then
-        systemctl disable --now openmosix-metrics.service openmosix.service omdiscd.service || :
-    else
-        /etc/rc.d/init.d/openmosix stop || :
-        if command -v chkconfig >/dev/null; then chkconfig --del openmosix; fi
-    fi
+    units="openmosix-metrics.service openmosix.service omdiscd.service"
+    if [ -d /run/systemd/system ]; then systemctl stop $units || :; else %{om_init_scripts}/openmosix stop || :; fi
+    disable_at_boot $units || :
+    rm -f /etc/rc.d/init.d/openmosix /etc/rc.d/init.d/omdiscd
     find /usr/lib/openmosix -name '*.opt-?.pyc' -delete || :
 fi
 
 %posttrans
 # Earlier releases have made this directory.
 if [ -d /etc/init.d ]; then find /etc/init.d -maxdepth 0 -type d -empty -delete || :; fi
+# In earlier releases the init scripts were files of the package, which rpm has just removed.
+%include %{om_boot_sh}
+%{om_link_init_scripts}
 # Release 0.1.0 deletes all bytecode when it is replaced, after this package has been unpacked.
-/usr/lib/openmosix/venv/bin/python -m compileall -q --invalidation-mode checked-hash /usr/lib/openmosix/venv/lib || :
+if [ -z "$(find /usr/lib/openmosix/venv/lib -name '*.pyc' -print -quit)" ]; then
+    /usr/lib/openmosix/venv/bin/python -m compileall -q --invalidation-mode checked-hash /usr/lib/openmosix/venv/lib || :
+fi
 %include %{om_daemon_sh}
 resume_daemon || :
 
 %files
-%config(noreplace) /etc/rc.d/init.d/*
 %config(noreplace) /etc/profile.d/openmosix.sh
 %config(noreplace) /etc/ufw/applications.d/openmosix
 /usr/bin/*
@@ -75,6 +82,7 @@ resume_daemon || :
 /usr/lib/openmosix
 /usr/lib/systemd/system/*
 /usr/share/bash-completion/completions/*
+%doc /usr/share/doc/openmosix
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 /usr/share/openmosix

@@ -1,4 +1,4 @@
-"""setup/install.sh as the archive of `make dist` runs it, with a small library, below a DESTDIR."""
+"""setup/install.sh as the archive of `make dist` runs it, with a small library, below a DESTDIR or in an image."""
 
 import shutil
 import subprocess
@@ -8,6 +8,26 @@ import pytest
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 LIBRARY = "usr/local/lib/openmosix"
+IN_AN_IMAGE = """
+mount -t tmpfs none /run
+for top in /etc /usr /var; do
+    mkdir -p /run/layers$top/upper /run/layers$top/work
+    mount -t overlay -o lowerdir=$top,upperdir=/run/layers$top/upper,workdir=/run/layers$top/work overlay $top
+done
+rm -f /etc/systemd/system/*.wants/omdiscd.service /etc/systemd/system/*.wants/openmosix*.service /etc/init.d/openmosix
+export SYSTEMD_OFFLINE=1
+"""
+"""For a mount namespace: what follows changes only a copy of this system, in which systemd does not run."""
+INSTALLATIONS = {
+    "archive without chkconfig": """
+        rm -f /lib/systemd/systemd-sysv-install
+        sh setup/install.sh install-and-start
+        test ! -e /etc/init.d/openmosix""",
+    "postinst of the .deb": """
+        printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
+        sh setup/install.sh install /usr
+        cat setup/daemon.sh packaging/deb/postinst | DPKG_MAINTSCRIPT_PACKAGE=openmosix sh -s configure""",
+}
 
 
 def write(file: Path, text: str = "") -> None:
@@ -20,7 +40,7 @@ def write(file: Path, text: str = "") -> None:
 def system(tmp_path: Path) -> Path:
     """The DESTDIR.  The archive is unpacked around it."""
     shutil.copytree(CHECKOUT / "setup", tmp_path / "setup")
-    for name in ("docs", "init.d", "packaging", "scripts"):
+    for name in ("README.md", "docs", "examples", "init.d", "packaging", "scripts"):
         (tmp_path / name).symlink_to(CHECKOUT / name)
     for name in ("criu/bin/criu", "criu/lib/libcriu.so.2", "python/python3", "venv/bin/python"):
         write(tmp_path / "library" / name, "#!/bin/sh\n")
@@ -49,6 +69,23 @@ def test_an_upgrade_on_fedora_leaves_init_d_to_chkconfig(system: Path, has_chkco
 
     run("uninstall", system).check_returncode()
     assert [path.name for path in system.rglob("*") if not path.is_dir()] == ["redhat-release"]
+
+
+@pytest.mark.root
+@pytest.mark.skipif(not (shutil.which("systemctl") and shutil.which("deb-systemd-helper")), reason="needs systemd")
+@pytest.mark.parametrize("way", INSTALLATIONS)
+def test_an_image_starts_the_node_at_boot(system: Path, way: str) -> None:
+    write(system.parent / "library/venv/bin/omdiscd", "#!/bin/sh\nexit\nfrom omdiscd.main import main\n")
+    script = f"{IN_AN_IMAGE}{INSTALLATIONS[way]}\nsystemctl is-enabled omdiscd openmosix openmosix-sleep"
+    command = ["unshare", "--mount", "--net", "sh", "-ec", script]
+    ended = subprocess.run(command, cwd=system.parent, capture_output=True, text=True, check=False)
+    assert ended.stdout.split()[-3:] == ["enabled"] * 3, ended.stderr
+
+
+def test_the_tutorial_and_its_examples_are_installed(system: Path) -> None:
+    run("install", system).check_returncode()
+    assert (system / "usr/local/share/doc/openmosix/docs/tutorial.md").is_file()
+    assert (system / "usr/local/share/openmosix/examples/simulate").stat().st_mode & 0o111
 
 
 def test_an_archive_that_does_not_run_here_replaces_nothing(system: Path) -> None:
