@@ -100,6 +100,14 @@ def parallel_words(
     return {row["node"]: mosrun_words(one | {"nodes": row["node"]}) for row in meant if row["up"]}, down
 
 
+def working_folder(order: Mapping[str, Any]) -> str:
+    """The request's `folder`, which counts from the user's home folder. Raises MosixError `bad-request`."""
+    folder = order.get("folder", "")
+    if not isinstance(folder, str) or len(folder) > 4096 or "\0" in folder:
+        raise bad("The working folder is a short text.")
+    return os.path.join(os.environ.get("HOME") or "/", os.path.expanduser(folder))
+
+
 def _checkpoint(order: Mapping[str, Any]) -> list[str]:
     words = []
     for name in "checkpoint", "every":
@@ -176,7 +184,7 @@ class StartedRuns:
         self._serial = itertools.count(1)
         self._runs: dict[int, StartedRun] = {}
 
-    def start(self, lines: Mapping[int, list[str]]) -> list[StartedRun]:
+    def start(self, lines: Mapping[int, list[str]], folder: str = "") -> list[StartedRun]:
         """Start one program per entry of `lines` (key: node, or 0), either all or none. Raises MosixError `busy`."""
         running = sum(1 for run in self._runs.values() if run.is_running)
         if running + len(lines) > MAX_RUNNING:
@@ -189,7 +197,7 @@ class StartedRuns:
         runs = [StartedRun(next(self._serial), ["mosrun", *words], node) for node, words in lines.items()]
         for run, words in zip(runs, lines.values(), strict=True):
             self._runs[run.number] = run
-            self._spawn(self._watch(run, [*self._mosrun, *words]))
+            self._spawn(self._watch(run, [*self._mosrun, *words], folder or working_folder({})))
         return runs
 
     def get(self, number: int) -> StartedRun:
@@ -209,7 +217,7 @@ class StartedRuns:
         if run.pid and run.status is None:
             _signal_group(run.pid, signal.SIGTERM)
 
-    async def _watch(self, run: StartedRun, argv: list[str]) -> None:
+    async def _watch(self, run: StartedRun, argv: list[str], folder: str) -> None:
         try:
             process = await asyncio.create_subprocess_exec(
                 *argv,
@@ -217,10 +225,10 @@ class StartedRuns:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
                 start_new_session=True,
-                cwd=os.environ.get("HOME") or "/",
+                cwd=folder,
             )
         except OSError as error:
-            run.message = f"It could not be started: {error.strerror}."
+            run.message = f"It could not be started in {folder}: {error.strerror}."
             self._ended(run)
             return
         run.pid = process.pid

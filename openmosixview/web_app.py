@@ -22,7 +22,7 @@ from openmosixview.metrics_route import MetricsRoute
 from openmosixview.node_orders import NodeOrders
 from openmosixview.pages import add_pages
 from openmosixview.process_orders import ProcessOrders
-from openmosixview.runs import mosrun_words, parallel_words
+from openmosixview.runs import mosrun_words, parallel_words, working_folder
 from openmosixview.timeline_route import TimelineRoute
 from openmosixview.version import VERSION
 from openmosixview.view import ViewState
@@ -120,7 +120,7 @@ class _General:
             lines, down = parallel_words(order, cluster["nodes"])
         else:
             lines = {0: mosrun_words(order)}
-        runs = self._view.runs.start(lines)
+        runs = self._view.runs.start(lines, working_folder(order))
         self._view.said(f"started {runs[0].command}" + (f" and {len(runs) - 1} more" if len(runs) > 1 else ""))
         return web.json_response({"runs": [run.as_plain(with_output=True) for run in runs], "down": down}, status=201)
 

@@ -48,11 +48,12 @@ function withEveryKind(events, room) {
 const whither = (event) => (event.target === event.home ? "home" : `to node ${event.target}`);
 const program = (event) => (event.command ? `\`${event.command.replaceAll("`", "'")}\`` : "A process");
 const who = (event) => `PID ${event.pid} of node ${event.home}`;
+const standstill = ({ frozen_ms }) => (frozen_ms < 1000 ? `${frozen_ms}\u00a0ms` : `${(frozen_ms / 1000).toFixed(1)}\u00a0s`);
 const jobs = (event) => `${counted(event.count, "job")}${event.user ? ` of ${event.user}` : ""}`;
 
 const WORDS = {
-  moved: (event) => [`${program(event)} moved ${whither(event)}`, `${who(event)}${event.by_balancer ? "" : ", on request"}, frozen\u00a0${event.frozen_ms}\u00a0ms`],
-  failed: (event) => [`${program(event)} did not move ${whither(event)}`, `${who(event)}${event.count > 1 ? `, the last of ${event.count} such moves` : ""}. ${event.why}`],
+  moved: (event) => [`${program(event)} moved ${whither(event)}`, `${who(event)}${event.by_balancer ? "" : ", on request"}, stood still for ${standstill(event)}`],
+  failed: (event) => [`${program(event)} ${event.remedy ? "failed to move" : "was not sent"} ${whither(event)}`, `${who(event)}${event.count > 1 ? `, the last of ${event.count} such moves` : ""}. ${event.why}`],
   recovered: (event) => [`${jobs(event)} recovered`, `Node ${event.target} was lost. Work goes on at home, on node ${event.home}.`],
   lost: (event) => [`${jobs(event)} lost`, `Node ${event.target} was lost. Home was node ${event.home}.`],
   started: (event) => [

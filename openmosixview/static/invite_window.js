@@ -19,13 +19,14 @@ export function openInviteWindow() {
   }
 
   if (known("user")?.is_root) invitation.append(h("div", {}, h("button", { type: "button", class: "main", onclick: invite }, "Make an invitation")));
-  else invitation.append(h("span", { class: "why" }, "Only root may invite. This prints the invitation, as root on this node:"), copyLine("mosctl invite", "the command"));
+  else invitation.append(copyLine("mosctl invite", "the command"));
   made.body.append(
     h(
       "ol",
       { class: "steps" },
       h("li", {}, h("strong", {}, "Install openMosix on the new machine."), h("span", { class: "why" }, "Use the same package as on this node.")),
-      h("li", {}, h("strong", {}, "Run an invitation there, as root."), invitation),
+      h("li", {}, h("strong", {}, "Make an invitation on this node, as root."), invitation),
+      h("li", {}, h("strong", {}, "Run the invitation on the new machine, as root."), h("span", { class: "why" }, "It is a line that begins with mosctl join.")),
       h("li", {}, h("strong", {}, "Run the doctor."), h("span", { class: "why" }, "The machine appears among the nodes within seconds. The doctor proves that processes can move there.")),
     ),
   );

@@ -5,7 +5,6 @@ import { attribute, h, replace, text } from "./dom.js";
 import { loadOf, megabytes, nodeMarks, nodeTitle, stateOf } from "./format.js";
 import { bar, sparkline } from "./gauges.js";
 import { openNodeWindow } from "./node_window.js";
-import { speedControl } from "./speed_control.js";
 
 const FIRST_ROWS = 12;
 // Key for what.js, heading, class of the column, and the value to sort by.
@@ -16,7 +15,7 @@ const COLUMNS = [
   ["all-cpu", "CPUs", "c-count number", (row) => row.cpus],
   ["guests", "guests", "c-count number", (row) => row.guests ?? -1],
   ["away", "away", "c-count number", (row) => row.away ?? -1],
-  ["speed", "speed", "c-speed", (row) => row.speed],
+  ["speed", "speed", "c-speed number", (row) => row.speed],
 ];
 
 export function nodeTable() {
@@ -44,15 +43,14 @@ export function nodeTable() {
     const isLarge = cluster.nodes.length > FIRST_ROWS;
     const matching = cluster.nodes.filter((row) => !isLarge || matches(row, filter.value.trim().toLowerCase()));
     const value = COLUMNS[sorted][3];
-    // Rows must not change places under a hand that is at a slider.
+    // Rows must not change places under the pointer.
     const isHeld = body.matches(":hover") || body.contains(document.activeElement);
     const places = [...body.children].map((element) => Number(element.dataset.node));
     const place = (row) => (places.indexOf(row.node) + 1 || Infinity);
     matching.sort((one, other) => (isHeld && sorted && place(one) - place(other)) || value(other) - value(one));
     const shown = showsAll ? matching : matching.slice(0, FIRST_ROWS);
-    const why = known("user")?.why_not || (cluster.state === "ok" ? "" : cluster.message);
     const ownVersion = cluster.nodes.find((row) => row.node === cluster.own_node)?.version;
-    arrange(body, rows, shown, makeRow, (row, parts) => fillRow(row, parts, why, ownVersion));
+    arrange(body, rows, shown, makeRow, (row, parts) => fillRow(row, parts, ownVersion));
     arrange(map, squares, isLarge ? cluster.nodes : [], makeSquare, fillSquare);
     map.hidden = filter.hidden = foot.hidden = !isLarge;
     more.hidden = matching.length <= FIRST_ROWS;
@@ -60,7 +58,7 @@ export function nodeTable() {
     text(position, `${shown.length} of ${cluster.nodes.length} nodes`);
   }
 
-  for (const topic of ["cluster", "user", "loads"]) follow(topic, show);
+  for (const topic of ["cluster", "loads"]) follow(topic, show);
   return h(
     "section",
     { class: "card node-list" },
@@ -102,21 +100,19 @@ function makeRow(node) {
     load: h("span", { class: "number" }),
     used: bar(`Used memory of node ${node}`, "memory"),
     memory: h("span", { class: "soft" }),
-    counts: [h("span"), h("span"), h("span")],
-    speed: speedControl(node),
+    counts: [h("span"), h("span"), h("span"), h("span")],
   };
   const contents = [
     [h("div", { class: "node-cell" }, parts.badge, parts.button, parts.chips), h("div", { class: "node-facts" }, parts.address, parts.version)],
     h("div", { class: "load-cell" }, parts.graph.element, parts.load),
     h("div", { class: "memory-cell" }, parts.used.element, parts.memory),
     ...parts.counts,
-    parts.speed.element,
   ];
   const cells = COLUMNS.map(([what, label, kind], index) => h("td", { class: kind, "data-what": what, "data-label": index ? label : null }, contents[index]));
   return { ...parts, element: h("tr", { "data-node": String(node) }, cells) };
 }
 
-function fillRow(row, parts, why, ownVersion) {
+function fillRow(row, parts, ownVersion) {
   const loads = known("loads");
   const marks = nodeMarks(row);
   attribute(parts.badge, "data-state", stateOf(row));
@@ -134,8 +130,7 @@ function fillRow(row, parts, why, ownVersion) {
   text(parts.load, loadOf(row));
   parts.used.set(row.used_percent, row.used_percent > 90);
   text(parts.memory, `${row.used_percent}% of ${megabytes(row.total_bytes)}`);
-  [row.up ? row.cpus : null, row.guests, row.away].forEach((count, index) => text(parts.counts[index], count ?? "–"));
-  parts.speed.show(row.speed, why || (row.up ? "" : "The node is down."));
+  [row.up ? row.cpus : null, row.guests, row.away, row.up ? row.speed : null].forEach((count, index) => text(parts.counts[index], count ?? "–"));
 }
 
 // The squares repeat the table for the eye and the mouse; the keyboard has the filter.

@@ -5,6 +5,7 @@ import { attribute, h, replace, text } from "./dom.js";
 import { bytes, loadOf, megabytes, stateOf } from "./format.js";
 import { onNode, settings } from "./settings.js";
 import { attempt } from "./shell.js";
+import { speedControl } from "./speed_control.js";
 import { confirmed, copyLine, facts, forbid, openWindow } from "./window.js";
 
 // Setting name, whether "yes" turns the setting off, title, description.
@@ -33,6 +34,8 @@ export function openNodeWindow(node) {
   const problem = h("div", { class: "banner", hidden: true, role: "status" });
   const switches = SWITCHES.map(([name, isInverse, title, words]) => switchRow(name, isInverse, title, words));
   made.body.append(problem, about, h("section", { class: "group" }, h("h3", {}, "Settings"), switches.map((one) => one.row)));
+  const speed = isAll ? null : speedControl(node);
+  if (speed) made.body.append(h("section", { class: "group" }, h("h3", {}, "Speed"), h("span", { class: "why" }, "A node with a higher speed gets more work. Each node measures its own, so this rarely needs a change."), speed.element));
   made.body.append(emptying(), starting());
   text(runs, isAll ? "Stopped nodes stay in the table and wait for the order to start." : "");
   const remote = h("section", { class: "group" });
@@ -149,10 +152,11 @@ export function openNodeWindow(node) {
       }
       replace(about, cluster.all ? facts([["Nodes up", `${cluster.all.up} of ${cluster.all.nodes}`], ["CPUs", String(cluster.all.cpus)], ["Memory", bytes(cluster.all.total_bytes)], ["Yardstick", String(cluster.yardstick)]]) : "");
     } else if (row) {
-      const key = JSON.stringify([row.address, row.version, stateOf(row), row.load, row.speed, row.used_percent, row.name, row.guests, row.away]);
+      speed.show(row.speed, why);
+      const key = JSON.stringify([row.address, row.version, stateOf(row), row.load, row.used_percent, row.name, row.guests, row.away]);
       if (key !== shownFor) {
         shownFor = key;
-        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["Version", row.version || "unknown"], ["State", stateOf(row)], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", loadOf(row)], ["Speed", String(row.speed)], ["CPUs", String(row.cpus)], ["Used memory", `${row.used_percent}% of ${megabytes(row.total_bytes)}`]]));
+        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["Version", row.version || "unknown"], ["State", stateOf(row)], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", loadOf(row)], ["CPUs", String(row.cpus)], ["Used memory", `${row.used_percent}% of ${megabytes(row.total_bytes)}`]]));
       }
       if (remote.dataset.key !== String(row.up)) {
         remote.dataset.key = String(row.up);

@@ -46,7 +46,7 @@ const forth = h("button", { type: "button", onclick: () => turn(1) }, "Next");
 
 replace(
   page,
-  h("div", { class: "page-head" }, h("h1", {}, "Processes"), summary, h("button", { type: "button", onclick: openGuestsWindow }, "Manage procs from remote")),
+  h("div", { class: "page-head" }, h("h1", {}, "Processes"), summary, h("button", { type: "button", onclick: openGuestsWindow }, "Guests of all nodes")),
   banner,
   h(
     "div",

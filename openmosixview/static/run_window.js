@@ -7,13 +7,15 @@ import { runOutput } from "./run_output.js";
 import { openWindow } from "./window.js";
 
 const PLACES = [
-  ["free", "Free to migrate"],
-  ["wide", "Whole cluster (--wide)"],
-  ["nomig", "No migration"],
-  ["keep", "As this view"],
-  ["home", "Run home"],
-  ["nodes", "Run on node(s)"],
-  ["parallel", "Parallel"],
+  ["wide", "On the whole cluster (--wide)"],
+  ["nodes", "On a chosen node"],
+  ["parallel", "Once on every node"],
+];
+const RARE_PLACES = [
+  ["free", "Free to move (-l)"],
+  ["nomig", "Locked where it starts (-L)"],
+  ["home", "Locked at home (-h)"],
+  ["keep", "Locked only if this view is (-k)"],
 ];
 const DECAYS = [
   ["", "As it is"],
@@ -27,11 +29,12 @@ const DECAYS = [
 const AFTER_EXEC = [["", "as it is usual"], ["ends", "ends there"], ["stays", "stays"]];
 const CHILDREN = [["", "as it is usual"], ["yes", "yes"], ["no", "no"]];
 
-let lastOrder = { command: "", place: "free", decay: "", nodes: "", force: false, unlock: false, rate: 975, interval_s: 2, exec: "", children: "", argv0: "", checkpoint: "", every: "", first: 1, last: 0, inverse: false };
+let lastOrder = { command: "", folder: "", place: "wide", decay: "", nodes: "", force: false, unlock: false, rate: 975, interval_s: 2, exec: "", children: "", argv0: "", checkpoint: "", every: "", first: 1, last: 0, inverse: false };
 
 export function openRunWindow() {
   const made = openWindow("Run a program on the cluster", { onclose: () => outputs.end() });
-  const command = h("input", { type: "text", value: lastOrder.command, placeholder: "for example: /usr/bin/make -j8", spellcheck: "false", autocomplete: "off", name: "command" });
+  const command = h("input", { type: "text", value: lastOrder.command, placeholder: "for example: ninja -C build", spellcheck: "false", autocomplete: "off", name: "command" });
+  const folder = h("input", { type: "text", value: lastOrder.folder, placeholder: "your home folder", spellcheck: "false", autocomplete: "off", name: "folder" });
   const nodes = h("input", { type: "text", value: lastOrder.nodes, placeholder: "for example 2 or 1-3,7", autocomplete: "off", name: "nodes" });
   const called = h("input", { type: "text", value: lastOrder.argv0, placeholder: "its path", spellcheck: "false", autocomplete: "off", name: "argv0" });
   const checkpoint = h("input", { type: "text", value: lastOrder.checkpoint, placeholder: "none", spellcheck: "false", autocomplete: "off", name: "checkpoint" });
@@ -73,6 +76,7 @@ export function openRunWindow() {
     inParallel.hidden = value !== "parallel";
   };
   const places = choices("place", PLACES, lastOrder.place, showPlace);
+  const rarePlaces = choices("place", RARE_PLACES, lastOrder.place, showPlace);
   const showDecay = (value) => {
     onDecay.hidden = value === "";
     ownDecay.hidden = value !== "own";
@@ -85,11 +89,24 @@ export function openRunWindow() {
   const outputs = runOutput(list, show);
   const execute = h("button", { type: "button", class: "main" }, "Execute");
   const stop = h("button", { type: "button", disabled: true }, "Stop");
+  const rare = h(
+    "details",
+    { class: "rare" },
+    h("summary", {}, "Rarely needed options"),
+    h(
+      "div",
+      { class: "group" },
+      h("fieldset", { class: "card pad group" }, h("legend", {}, "Other choices for where"), rarePlaces),
+      h("fieldset", { class: "card pad group" }, h("legend", {}, "Statistics for the balancer"), decays, onDecay),
+      h("label", { class: "field" }, h("span", {}, "Called (argv[0])"), called),
+    ),
+  );
+  rare.open = Boolean(lastOrder.decay || lastOrder.argv0 || rarePlaces.querySelector("input:checked"));
   made.body.append(
-    h("div", { class: "command-line" }, h("label", { class: "field" }, h("span", {}, "Command line"), command), h("label", { class: "field" }, h("span", {}, "Called (argv[0])"), called)),
+    h("div", { class: "command-line" }, h("label", { class: "field" }, h("span", {}, "Command line"), command), h("label", { class: "field" }, h("span", {}, "Working folder"), folder)),
     h("fieldset", { class: "card pad group" }, h("legend", {}, "Where"), places, onNodes, inParallel),
     h("div", { class: "command-line" }, h("label", { class: "field" }, h("span", {}, "Checkpoint file (--checkpoint)"), checkpoint), h("label", { class: "field" }, h("span", {}, "Saved every"), every)),
-    h("fieldset", { class: "card pad group" }, h("legend", {}, "Statistics for the balancer"), decays, onDecay),
+    rare,
     h("div", { class: "group" }, h("h3", {}, "Output"), state, list),
   );
   made.foot.hidden = false;
@@ -107,8 +124,9 @@ export function openRunWindow() {
   async function start() {
     lastOrder = {
       command: command.value,
-      place: value(places),
-      decay: value(decays),
+      folder: folder.value,
+      place: value(made.body, "place"),
+      decay: value(made.body, "decay"),
       nodes: nodes.value,
       force: force.checked,
       unlock: unlock.checked,
@@ -164,6 +182,6 @@ function choices(name, options, chosen, onchange) {
   );
 }
 
-function value(group) {
-  return group.querySelector("input:checked").value;
+function value(parent, name) {
+  return parent.querySelector(`input[name="${name}"]:checked`).value;
 }

@@ -63,7 +63,7 @@ export function startShell() {
     attribute(lamp, "data-state", news.state);
     lamp.title = news.message;
   });
-  follow("user", (user) => text(who, user.is_admin ? `${user.name}, administrator` : `${user.name}, no administrator`));
+  follow("user", (user) => text(who, user.is_admin ? `${user.name}, administrator` : user.name));
   follow("moves", showMoves);
   follow("connection", (news) => news.state !== "open" && say(news.message, false));
   connect();

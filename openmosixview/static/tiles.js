@@ -1,4 +1,4 @@
-// Four figures for the whole cluster: load, memory, the work that is away now, and the CPU time done away.
+// Four figures for the whole cluster: busy CPUs, memory, the work that is away now, and the CPU time done away.
 
 import { follow, known } from "./api.js";
 import { h, text } from "./dom.js";
@@ -6,10 +6,10 @@ import { bytes, counted, cpuTime, moment } from "./format.js";
 import { bar, sparkline } from "./gauges.js";
 
 export function tiles() {
-  const graph = sparkline("Load of the cluster in the last five minutes");
+  const graph = sparkline("Busy CPUs of the cluster in the last five minutes");
   const used = bar("Used memory", "memory");
   const efficiency = h("span", { "data-what": "efficiency" });
-  const load = tile("Load", "load", graph.element);
+  const load = tile("Busy CPUs", "busy", graph.element);
   const memory = tile("Used memory", "memory", used.element);
   const away = tile("Away from home", "away");
   const gain = tile("CPU time done away", "gain");
@@ -23,7 +23,7 @@ export function tiles() {
     memory.show(`${all.used_percent}%`, `of ${bytes(all.total_bytes)}`, `${bytes(all.total_bytes - all.used_bytes)} free`);
     const rate = all.starts_per_s;
     const starts = rate >= 1 ? `${counted(Math.round(rate), "start")} a second on other nodes` : rate ? `${counted(Math.round(60 * rate), "start")} a minute on other nodes` : "";
-    away.show(all.away?.toLocaleString("en") ?? "–", all.away === 1 ? "job" : "jobs", starts, all.away ? `${all.recoverable.toLocaleString("en")} could be recovered` : "");
+    away.show(all.away?.toLocaleString("en") ?? "–", all.away === 1 ? "job" : "jobs", starts, all.away ? `${all.recoverable.toLocaleString("en")} would survive the loss of their host` : "");
     showGraph();
   });
   follow("loads", showGraph);

@@ -93,7 +93,7 @@ function showNodes(visible, end, mayShrink) {
   }
   for (const node of shown) {
     const row = rows.get(node.node);
-    const jobs = counted(visible.filter((stay) => stay.node === node.node).length, "job");
+    const jobs = `${counted(visible.filter((stay) => stay.node === node.node).length, "job")} shown`;
     attribute(row.badge, "data-state", stateOf(node));
     text(row.badge, `${node.node} ${stateOf(node)}`);
     text(row.name, node.name || node.address);

@@ -29,8 +29,19 @@ function itemsOf({ trouble, nodes }) {
   if (!trouble) return [{ level: "note", title: "Asking the nodes…", cause: "", remedy: "" }];
   const isKnown = nodes.every((row) => row.has_activity || !row.up);
   if (!isKnown || trouble.some((item) => item.level !== "note")) return trouble;
+  const uneven = unevenWork(nodes);
+  if (uneven) return [uneven, ...trouble];
   const cause = nodes.length === 1 ? "This is the only node: add a machine to share the work." : "No node is down, no job is waiting, and no move has failed in the last ten minutes.";
   return [{ level: "good", title: "Nothing is wrong", cause, remedy: "" }, ...trouble];
+}
+
+// A node with two processes for each CPU, while a node that takes guests is nearly idle.
+function unevenWork(nodes) {
+  const crowded = nodes.find((row) => row.up && row.busy >= 2);
+  const idle = nodes.find((row) => row.up && row.busy < 0.25 && !row.stopped && !row.flags.includes("block"));
+  if (!crowded || !idle) return null;
+  const title = `Processes wait for a CPU on node ${crowded.node}, while node ${idle.node} is idle`;
+  return { level: "note", title, cause: "The balancer needs a few seconds, and some processes cannot move.", remedy: "If this lasts, `mosctl explain PID` says why a process stays." };
 }
 
 function makeItem(item) {

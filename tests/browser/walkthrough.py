@@ -44,11 +44,14 @@ def test_the_table_of_nodes(visit: Walk) -> None:
     visit.open("/")
     visit.browser.wait(f"{ROWS} === 3", "three rows")
     visit.shows("tr[data-node='3'] button", "node3")
+    visit.click("node2")
     number = visit.browser.find("input[aria-label='Speed of node 2']")
     visit.browser.script("arguments[0].value = ''", ref(number))
     visit.browser.type(number, f"20000{ENTER}")
     visit.says("Node 2: speed set to 20000")
     assert "=20000." in visit.home.run(["mosctl", "getspeed", "2"]).stdout
+    visit.close_window()
+    visit.shows("tr[data-node='2'] .c-speed", "20000")
 
 
 def test_all_nodes_at_once_after_asking(visit: Walk) -> None:
@@ -93,7 +96,7 @@ def test_processes_of_all_nodes(visit: Walk, ours: list[NodeProcess]) -> None:
     visit.photograph("process")
     visit.close_window()
     visit.open("/processes?text=simulate.py")
-    visit.click("Manage procs from remote")
+    visit.click("Guests of all nodes")
     visit.shows("dialog .guest", f"node 1, pid {ours[0].pid}")
     visit.cluster.nodes[2].run(["sh", "-c", "migrate $(pgrep -o -u om -f simulate.py) 1"])
     visit.shows("dialog .guest h3", "Node 1, ")
@@ -131,6 +134,7 @@ def test_a_program_with_settings_of_mosrun(visit: Walk) -> None:
     visit.browser.type(visit.browser.find("dialog input[name='command']"), "sh -c 'echo it ran; exit 7'")
     visit.browser.click(visit.browser.find("dialog input[value='nodes']"))
     visit.browser.type(visit.browser.find("dialog input[name='nodes']"), "2-3")
+    visit.browser.click(visit.browser.find("dialog summary"))
     visit.browser.click(visit.browser.find("dialog input[value='cpu']"))
     visit.click("Execute", "dialog")
     visit.shows("dialog", "exit status 7")
@@ -278,6 +282,8 @@ def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) 
     with served(visit.home, "om", PORT + 1) as address:
         theirs = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)
         theirs.open(address.path)
+        theirs.shows("tr[data-node='2'] button", "node2")
+        theirs.click("node2")
         slider = ref(visit.browser.find("input[aria-label='Speed of node 2, slider']"))
         assert "you are om" in visit.browser.wait("return arguments[0].disabled && arguments[0].title", "why", slider)
         theirs.open("/analyzer")

@@ -48,12 +48,14 @@ def set_a_node(visit: Walk) -> None:
     visit.says("Node 2: local processes stay")
     assert "lstay" in visit.home.run(["mosctl", "status", "2"]).stdout
     visit.close_window()
+    visit.click("Node 3, node3: settings")
     slider = ref(visit.browser.find("input[aria-label='Speed of node 3, slider']"))
     before = int(visit.browser.wait("return Number(arguments[0].value) && arguments[0].value", "a speed", slider))
     visit.browser.script("arguments[0].focus()", slider)
     visit.browser.keys(RIGHT)
     visit.says(f"Node 3: speed set to {before + 1}")
     assert f"={before + 1}." in visit.home.run(["mosctl", "getspeed", "3"]).stdout
+    visit.close_window()
 
 
 def move_a_process_by_its_window(visit: Walk, pid: int) -> None:
@@ -120,9 +122,12 @@ def see_names_as_text(visit: Walk) -> None:
 
 def run_a_program(visit: Walk) -> None:
     visit.click("Run")
-    visit.browser.type(visit.browser.find("dialog input[name='command']"), f"sh -c 'echo it ran; exit 7'{ENTER}")
+    visit.browser.type(visit.browser.find("dialog input[name='folder']"), "/usr")
+    visit.browser.type(
+        visit.browser.find("dialog input[name='command']"), f"sh -c 'echo it ran in $PWD; exit 7'{ENTER}"
+    )
     visit.shows("dialog", "exit status 7")
-    visit.shows("dialog .output", "it ran")
+    visit.shows("dialog .output", "it ran in /usr")
     visit.close_window()
 
 
