@@ -77,7 +77,8 @@ def _from_markdown(path: Path) -> str:
     """A Markdown page, without its title, in the form of a source.  The last cell of a table row describes the row."""
     text = path.read_text(encoding="utf-8").partition("\n")[2].strip()
     text = re.sub(r"^\|.*\n\|[-|]+\n", "", text, flags=re.MULTILINE)
-    text = re.sub(r"\[([^][]+)\]\(([^#)]+)[^)]*\)", lambda link: os.path.relpath(path.parent / link[2], ROOT), text)
+    links = re.compile(r"\[([^][]+)\]\(([^#)]+)[^)]*\)")
+    text = links.sub(lambda link: f"{link[1]} ({os.path.relpath(path.parent / link[2], ROOT)})", text)
     lines: list[str] = []
     is_example = False
     for line in text.splitlines():
