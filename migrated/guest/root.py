@@ -96,8 +96,10 @@ class GuestRoot:
         if self.tell_mounted >= 0:
             os.close(self.tell_mounted)
             self.tell_mounted = -1
-        if self.proxy is not None:
-            self.proxy.kill(after_s=STOP_TIMEOUT_S if self.root else 0.0)
+        if self.proxy is not None and self.root:
+            self.proxy.kill(after_s=STOP_TIMEOUT_S, reaps=False)  # a thread of it may wait for a stalled disk
+        elif self.proxy is not None:
+            self.proxy.kill()
         if self.init is not None:
             self.init.dismiss()
         self.close_device()

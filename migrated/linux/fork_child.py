@@ -50,16 +50,16 @@ class Child:
                 self.status = os.waitstatus_to_exitcode(status)
         return self.status is not None
 
-    def kill(self, after_s: float = 0.0) -> None:
-        """Give the child `after_s` to exit, then kill it, and reap it.  Blocks."""
+    def kill(self, after_s: float = 0.0, *, reaps: bool = True) -> None:
+        """Give the child `after_s` to exit, and then kill it.  Blocks; with `reaps`, until it has ended."""
         end_s = time.monotonic() + after_s
         while time.monotonic() < end_s and not self.ended():
             time.sleep(_POLL_S)
         if self.ended():
             return
         os.kill(self.pid, signal.SIGKILL)
-        _, status = os.waitpid(self.pid, 0)
-        self.status = os.waitstatus_to_exitcode(status)
+        if reaps:
+            self.status = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
 
 
 def fork_child(name: str, keep: set[int], job: Callable[[], int]) -> Child:

@@ -48,8 +48,6 @@ class CacheUpkeep:
         try:
             allowed_bytes = renew_cache(self._paths, limit_bytes, free_bytes() // _MEMORY_PARTS, kept_s)
             problem = "its disk is nearly full" if limit_bytes and not allowed_bytes else ""
-        except BlockingIOError:  # a proxy is adding a file; the next turn will do
-            return
         except OSError as error:
             problem = str(error)
         if problem and problem != self._problem:

@@ -14,6 +14,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, read_line, start
+from tests.support.disks import empty_disk
 from tests.support.traffic import sent_bytes
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -62,3 +63,28 @@ def test_neither_a_change_that_leaves_the_times_nor_a_damaged_cache_shows(cluste
             memory[SIZE // 2] ^= 1  # on a tmpfs, a store to a page that was read first changes no time
             digest = hashlib.md5(memory).hexdigest()
         assert ask(second, DIGEST) == digest
+
+
+@pytest.mark.needs("fsfreeze")
+def test_a_job_reads_and_comes_home_while_the_disk_of_the_cache_stands(cluster: Cluster, data: bytes) -> None:
+    home, host = cluster.nodes[1], cluster.nodes[2]
+    with contextlib.ExitStack() as undo:
+        with empty_disk("ext4") as device:
+            number = os.stat(device).st_rdev
+            host.run(["mknod", "/dev/cache-disk", "b", str(os.major(number)), str(os.minor(number))])
+            undo.callback(host.path_of("/dev/cache-disk").unlink)
+            host.run(["mount", "/dev/cache-disk", CACHE])
+            undo.callback(host.run, ["umount", "--lazy", CACHE])
+        job = undo.enter_context(reader(home))
+        host.run(["fsfreeze", "--freeze", CACHE])
+        undo.callback(host.run, ["fsfreeze", "--unfreeze", CACHE])
+        assert ask(job, DIGEST) == hashlib.md5(data).hexdigest()
+        assert f"for PID {job.pid} " in _guest_shims(host)
+        home.run(["migrate", str(job.pid), "home"])
+        host.wait_for(lambda: f"for PID {job.pid} " not in _guest_shims(host), "the end of the guest shim")
+        home.run(["migrate", str(job.pid), "2"])
+        assert ask(job, DIGEST) == hashlib.md5(data).hexdigest()
+
+
+def _guest_shims(host: Node) -> str:
+    return host.run(["pgrep", "--list-full", "^om-guest$"], check=False).stdout

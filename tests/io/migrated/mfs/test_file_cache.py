@@ -1,29 +1,85 @@
-"""The host's cache stays within its limit, and drops what is no longer used."""
+"""The host's cache stays within its limit, gives room to new files, and uses no key stream twice."""
 
+import contextlib
 import os
 import time
 
-from migrated.mfs.client.file_cache import FOLDER, KEPT_S, FileCache, renew_cache
+import pytest
+
+from migrated.mfs.client.file_cache import FOLDER, KEPT_S, FileCache, has_no_room, renew_cache
 from omprotocol.paths import Paths
 
-MIB = 1 << 20
+PAGE, MIB = 4096, 1 << 20
+LIMIT = 5 * MIB
 
 
-def test_a_file_is_cached_only_while_there_is_room_for_all_of_it(tmp_path):
-    paths = Paths(run_dir=tmp_path, state_dir=tmp_path)
-    cache = FileCache(paths, "1 1000")
+@pytest.fixture
+def paths(tmp_path):
+    renew_cache(paths := Paths(run_dir=tmp_path, state_dir=tmp_path), LIMIT, LIMIT)
+    return paths
 
-    def is_cached(version: bytes) -> bool:
-        if pages := cache.open(version, 2 * MIB, 0, 4096):
-            pages.close()
-        return pages is not None
 
-    renew_cache(paths, 0, 5 * MIB)
-    assert not is_cached(b"a")
-    renew_cache(paths, 5 * MIB, 5 * MIB)
-    assert [is_cached(version) for version in (b"a", b"b", b"c", b"a")] == [True, True, False, True]
-    renew_cache(paths, 5 * MIB, 5 * MIB)
-    assert not is_cached(b"c")
-    os.utime(next((tmp_path / FOLDER).iterdir()), (0, time.time() - KEPT_S))
-    renew_cache(paths, 5 * MIB, 5 * MIB)
-    assert [is_cached(version) for version in (b"c", b"d")] == [True, False]
+def pages(paths, version, offset=0, length=2 * MIB):
+    return contextlib.closing(FileCache(paths, "1 1000").open(version, 2 * MIB, offset, offset + length))
+
+
+def store(paths, version, data, offset=0):
+    with pages(paths, version, offset, len(data)) as some:
+        some.store(data)
+
+
+def load(paths, version, offset=0, length=2 * MIB):
+    with pages(paths, version, offset, length) as some:
+        return some.load()
+
+
+def age(paths, seconds):
+    for file in (paths.state_dir / FOLDER).iterdir():
+        os.utime(file, (0, min(file.stat().st_mtime, time.time()) - seconds))
+
+
+def test_a_file_that_is_larger_than_the_cache_is_not_cached(paths):
+    assert FileCache(paths, "1 1000").open(b"a", LIMIT + 1, 0, PAGE) is None
+    assert not has_no_room(paths)
+    renew_cache(paths, 0, LIMIT)
+    assert FileCache(paths, "1 1000").open(b"a", MIB, 0, PAGE) is None
+    assert has_no_room(paths)
+
+
+def test_the_files_that_were_unused_for_longest_give_way(paths):
+    data = os.urandom(2 * MIB)
+    store(paths, b"in use", data)
+    for version in range(8):
+        store(paths, b"%d" % version, data)
+        age(paths, 1)
+        assert load(paths, b"in use") == data
+        assert sum(file.stat().st_blocks * 512 for file in (paths.state_dir / FOLDER).iterdir()) <= LIMIT
+    assert [version for version in range(8) if load(paths, b"%d" % version)] == [7]
+    age(paths, KEPT_S)
+    renew_cache(paths, LIMIT, LIMIT)
+    assert not os.listdir(paths.state_dir / FOLDER)
+
+
+def test_a_version_takes_only_the_room_of_what_was_read(paths):
+    for version in range(50):
+        store(paths, b"%d" % version, bytes(PAGE))
+    store(paths, b"next", data := os.urandom(2 * MIB))
+    assert (load(paths, b"0", 0, PAGE), load(paths, b"next")) == (bytes(PAGE), data)
+
+
+def test_a_range_that_is_stored_again_gets_another_key_stream(paths):
+    streams = set()
+    for _ in range(3):
+        store(paths, b"a", bytes(2 * PAGE))  # zeros show the stream itself
+        (file,) = (paths.state_dir / FOLDER).iterdir()
+        stream = file.read_bytes()
+        streams |= {stream[at : at + 16] for at in range(0, 2 * PAGE, 16)}
+    assert len(streams) == 3 * 2 * PAGE // 16
+
+
+def test_a_load_joins_the_pages_of_several_stores(paths):
+    old, new = os.urandom(4 * PAGE), os.urandom(2 * PAGE)
+    store(paths, b"a", old)
+    store(paths, b"a", new, PAGE)
+    assert load(paths, b"a", 2 * PAGE, 2 * PAGE) == new[PAGE:] + old[3 * PAGE :]
+    assert load(paths, b"a", 0, 5 * PAGE) == b""
