@@ -7,17 +7,23 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
+from typing import Any
 
 from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
 from migrated.core.lease import GuestLease, LeaseAction
 from migrated.guest.body import BodyMaker
+from migrated.guest.connections import GIVEN_UP, until_given_up
+from migrated.guest.migrate_in import in_background
 from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.guest_records import write_guest
 from migrated.linux.clock import now
 from migrated.resources.interface.guest_side import Arrival
+from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, Go, Message, Running
+
+_WATCH_S = 0.5
 
 
 async def wait_for_commit(guest: GuestState, arrival: Arrival, decision: Awaitable[Message]) -> GuestLease | None:
@@ -51,3 +57,22 @@ async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arr
     guest.body_started()
     await guest.at("guest-running")
     await guest.link.send(Running(REVISION))
+
+
+async def unless_given_up(guest: GuestState, start: Coroutine[Any, Any, None]) -> None:
+    """Wait for `start`, during which nothing receives from the link.  Raises LinkLost once home has revoked the commit.
+
+    The lease cannot tell: home keeps a body that has had an effect, however long its start takes.
+    """
+
+    async def watch() -> None:
+        while guest.link.is_connected:
+            await asyncio.sleep(_WATCH_S)
+        await until_given_up(guest.spec)
+
+    async with in_background(start) as starting, in_background(watch()) as watching:
+        await asyncio.wait({starting, watching}, return_when=asyncio.FIRST_COMPLETED)
+        if not starting.done():
+            await watching
+            raise LinkLost(GIVEN_UP)
+        await starting

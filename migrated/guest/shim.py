@@ -15,7 +15,7 @@ from migrated.core.lease import GuestLease, renew_after_s
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.guest.body import BodyMaker, begin_body, complete_body
-from migrated.guest.commit import start_body, wait_for_commit
+from migrated.guest.commit import start_body, unless_given_up, wait_for_commit
 from migrated.guest.connections import until_given_up
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.lease import LeaseKeeper
@@ -91,7 +91,7 @@ class GuestShim:
         if lease is not None:
             assert isinstance(link, Link)
             link.survive_outages(lambda: until_given_up(spec))
-            await start_body(guest, self._calls, self._maker, arrival)
+            await unless_given_up(guest, start_body(guest, self._calls, self._maker, arrival))
         return lease
 
     async def _make_body(self, prepare: Prepare) -> tuple[Arrival, asyncio.Task[Message]]:

@@ -135,6 +135,16 @@ def test_a_body_without_effects_is_discarded(lab: FaultLab) -> None:
         program.ends()
 
 
+def test_a_start_that_home_has_given_up_ends_on_the_host(lab: FaultLab) -> None:
+    with Program(lab.at_home_on(3), "given-up") as program, held(lab.host, "guest-ran") as reached:
+        mover = program.move()
+        reached()
+        assert "took too long" in mover.result().stderr
+        lab.wait_clean()
+        program.goes_on()
+        program.ends()
+
+
 def test_the_loss_of_an_unconfirmed_body_with_effects_is_reported(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     recovered, lost = losses(brief.home)
