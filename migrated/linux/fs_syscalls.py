@@ -50,10 +50,11 @@ _AT_RECURSIVE: Final = 0x8000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _FSOPEN_CLOEXEC, _FSMOUNT_CLOEXEC, _FSCONFIG_SET_STRING, _FSCONFIG_CMD_CREATE = 1, 1, 1, 6
+_FSPICK_CLOEXEC, _FSCONFIG_CMD_RECONFIGURE = 1, 7
 _AT_SYMLINK_NOFOLLOW: Final = 0x100
 _SYS_OPEN_TREE: Final = 428
 _SYS_MOVE_MOUNT: Final = 429
-_SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT = 430, 431, 432
+_SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT, _SYS_FSPICK = 430, 431, 432, 433
 """System calls from 424 on have one number on every architecture."""
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _STATFS_WORDS: Final = 32
@@ -98,6 +99,19 @@ def detached_mount(fstype: str, options: Mapping[str, str]) -> int:
             _check(libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_SET_STRING, name.encode(), value.encode(), 0), name)
         _check(libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0), fstype)
         return _check(libc.syscall(_SYS_FSMOUNT, context, _FSMOUNT_CLOEXEC, MS_NOSUID | MS_NOEXEC), fstype)
+    finally:
+        os.close(context)
+
+
+def drop_unused_inodes(mount_point: str) -> None:
+    """Make the kernel drop the names and inodes of one file system that nothing uses, as it does when memory is short.
+
+    A reconfiguration that changes nothing has this effect.  Source: reconfigure_super in fs/super.c.
+    """
+    path = _s(os.fsencode(mount_point))
+    context = _check(libc.syscall(_SYS_FSPICK, _l(_AT_FDCWD), path, _FSPICK_CLOEXEC), mount_point)
+    try:
+        _check(libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_CMD_RECONFIGURE, None, None, 0), mount_point)
     finally:
         os.close(context)
 

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import logging
 import os
 import shutil
 import signal
 import socket
+import threading
 from collections.abc import Callable, Mapping
 from typing import Final, Literal
 
@@ -36,11 +38,16 @@ from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.syscalls import placed_filter
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux import seqpacket
+from migrated.linux.fs_syscalls import drop_unused_inodes
 from migrated.linux.poll import readable
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 BUILD_TIMEOUT_S: Final = scaled(30.0)
+FORGET_AFTER_JOBS: Final = 256
+"""Home keeps a record, and often a descriptor, of each file that this host's kernel knows.  The kernel would forget
+none until memory is short, so it is made to forget the unused files each time that this many jobs have started."""
 _SO_SNDBUFFORCE: Final = 32
 _SMALL_PACKET_BYTES: Final = 1 << 16
 
@@ -177,7 +184,17 @@ class StandingJail:
         except (ValueError, OverflowError, OSError, MosixError) as error:
             job.kill()
             raise _not_started(start, error) from error
+        if self.spec.root == "mfs" and (setting.number + 1) % FORGET_AFTER_JOBS == 0:
+            threading.Thread(target=self._forget_unused, name="forget", daemon=True).start()
         return job
+
+    def _forget_unused(self) -> None:
+        """May wait for home."""
+        try:
+            drop_unused_inodes(f"/proc/{self.init_pid}/root")
+        except OSError as error:
+            if self._init_pidfd >= 0:
+                _log.warning("guest.files_not_forgotten", extra={"why": str(error)})
 
     def _spec_of(self, start: ProgramStart, children: range, terminal: JobTerminal | None) -> JailSpec:
         return msgspec.structs.replace(

@@ -21,6 +21,7 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.leases import StandingLeases
 from migrated.mfs.server.undo.control import UndoControl
 from omlab.kernel import MS_SHARED
+from omlab.node import wait_for
 from tests.io.migrated.mfs.test_standing import CHANGES, SETTLED_S, elsewhere, same_size_and_mtime, view, without_home
 from tests.io.migrated.mfs.test_undo import Jobs
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, in_lab, mounted
@@ -177,6 +178,23 @@ def test_an_open_file_outlives_its_mode_and_its_name(tmp_path: Path) -> None:
         sh("head -c 1M /dev/zero | tee closed > removed", HOME)
         with without_opens(user=USER):
             as_user(USER, job)
+
+    in_lab(tmp_path, work)
+
+
+def test_the_server_lets_go_of_the_files_that_the_host_is_made_to_forget(tmp_path: Path) -> None:
+    def work() -> None:
+        for number in range(100):
+            (HOME / str(number)).write_text(str(number))
+        time.sleep(SETTLED_S)
+        with without_opens() as lab, open(AWAY / "0") as in_use:
+            lab.before_job()
+            before = lab.server_fds()
+            assert all((AWAY / str(number)).read_text() == str(number) for number in range(100))
+            assert lab.server_fds() >= before + 99
+            fs_syscalls.drop_unused_inodes(str(AWAY))
+            wait_for(lambda: lab.server_fds() <= before, "the server's closes", LIMIT_S)
+            assert (in_use.read(), (AWAY / "99").read_text()) == ("0", "99")
 
     in_lab(tmp_path, work)
 
