@@ -8,7 +8,7 @@ import errno
 import json
 import os
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
@@ -32,6 +32,7 @@ from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.standing.leases import Leases
+from migrated.probe.file_users import FileKey, is_used_outside, open_files
 from migrated.survey import retry
 from migrated.wire.request_socket import lines_from_shim
 from omprotocol.alias_finder import AliasFinder
@@ -202,3 +203,13 @@ def watch_if_possible(believed_s: float, promises: Leases) -> Invalidator | None
         return Invalidator(believed_s, promises)
     except OSError:
         return None
+
+
+def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -> bool:
+    """`is_used_outside` for one file."""
+    return is_used_outside({file: not only_writers}, own)
+
+
+def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
+    """Those of `open_files` that have this inode number."""
+    return {file: link for file, link in open_files(pid).items() if file[1] == inode}

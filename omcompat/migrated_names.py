@@ -567,6 +567,10 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "network.world": {"World": "ProxyNamespace", "plain": "normalize_address"},
     "probe.fds": {"Kind": "probe.fd_kinds.DescriptorKind", "PTY_MAJORS": "probe.fd_kinds.PTY_MAJORS"},
+    "probe.file_users": {
+        "has_other_user": "omcompat.adapters.has_other_user",
+        "opened_by": "omcompat.adapters.opened_by",
+    },
     "probe.sched_attributes": {"Settings": "SchedulerSettings"},
     "probe.status": {"ProcessFacts": "ProcessStatus"},
     "probe.unix_diag": {"messages": "linux.netlink.messages"},

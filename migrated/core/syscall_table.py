@@ -86,7 +86,7 @@ _PTRACE: Final = ByArgument(
         (_PTRACE_TRACEME,): _TRACING,
         (_PTRACE_ATTACH, _PTRACE_SEIZE): ByProcess(1, _OUTSIDE, _TRACING),
     },
-    _in_tree(1),
+    ANYWHERE,  # any other request fails unless the caller traces the thread already
 )
 _GETSID: Final = ByArgument(
     0,

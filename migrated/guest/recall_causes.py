@@ -5,12 +5,10 @@ Changes nothing, but accesses the guest's file system and so may block.
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Callable
 from typing import Final
 
-from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
 from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED, NEW_NAMESPACE
@@ -18,12 +16,13 @@ from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request, with_file
 from migrated.guest.shared_mappings import new_mapping
 from migrated.jail.permission_changes import bars_return
-from migrated.linux.procfs import has_other_user_namespace, innermost_id, read_memory
+from migrated.linux.procfs import has_other_user_namespace, read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.probe.maps import read_status, read_threads
+from migrated.probe.maps import read_status
 from migrated.probe.relatives import in_vfork
-from migrated.probe.status import children_or_empty, foreign_tracer
+from migrated.probe.status import foreign_tracer
 from migrated.probe.sysv_ipc import objects
+from migrated.probe.tree_ids import TreeIds
 from migrated.wire.recall_messages import RecallWanted
 
 _SYSTEM_V_IDS_MAX: Final = 4096
@@ -54,6 +53,7 @@ class RecallCauses:
         self._is_local = is_local
         self._has_own_keys = False
         self._tree_pids = tree_pids
+        self._own_ids = TreeIds(tree_pids)
         self._entry_for = entry_for
         self._own_objects: set[tuple[str, int]] = set()
         """System V objects that were found in the jail.  Looking for one takes a fork."""
@@ -65,7 +65,7 @@ class RecallCauses:
             flags = int.from_bytes(read_memory(call.tid, call.words[0], 8), "little")  # the first field of clone_args
             verdict = decide(self._entry_for(Call.CLONE)[1], [flags], ())
         else:
-            verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
+            verdict = decide(rule, call.words, self._own_ids)
         if not isinstance(verdict, Recall):
             return None
         if verdict == LESS_PERMITTED and not bars_return(call, name, self._tree_pids):
@@ -109,19 +109,3 @@ class RecallCauses:
             self._own_objects.clear()
         self._own_objects.add(wanted)
         return True
-
-
-class _TreeIds:
-    """The ids in the jail of a tree's threads and zombies, read only when asked for.  The filter knows most of them."""
-
-    def __init__(self, tree_pids: Callable[[], list[int]]) -> None:
-        self._tree_pids = tree_pids
-
-    def __contains__(self, wanted: object) -> bool:
-        for pid in self._tree_pids():
-            with contextlib.suppress(ProcessGone):
-                for tid in (*read_threads(pid), *children_or_empty(pid)):
-                    with contextlib.suppress(OSError):  # it has ended
-                        if innermost_id(tid) == wanted:
-                            return True
-        return False

@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable
 
 from migrated.core.errors import ProcessGone
+from migrated.linux.poll_budget import PollBudget
 from migrated.probe.maps import read_threads
 from migrated.probe.status import descendants, read_schedstat
 from omprotocol.errors import MosixError
@@ -28,10 +29,10 @@ async def unless_stalled(work: Awaitable[object]) -> None:
     """Wait for `work`, a step of the restore.  Raises what it raises, or cancels it and raises MosixError."""
     task = asyncio.ensure_future(work)
     before: dict[int, int] = {}
-    since_s = time.monotonic()
+    since_s, budget = time.monotonic(), PollBudget()
     try:
-        while not (await asyncio.wait({task}, timeout=_POLL_S))[0]:
-            busy = _busy_ns()
+        while not (await asyncio.wait({task}, timeout=max(_POLL_S, budget.pause_s)))[0]:
+            busy = budget.look(_busy_ns)
             if sum(ns - before.get(tid, 0) for tid, ns in busy.items()) > _PROGRESS_NS:
                 before, since_s = busy, time.monotonic()
             elif time.monotonic() - since_s >= STALL_S:

@@ -63,7 +63,7 @@ from migrated.inplace.status_flags import set_status_flags
 from migrated.inplace.vdso_layout import HomeLayout, home_layout
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
 from migrated.linux.syscalls import copy_descriptor
-from migrated.mfs.server.open_fd_access import open_served
+from migrated.mfs.server.open_fd_access import Use, open_served, served_files
 from migrated.probe.fds import SET
 from migrated.probe.maps import Mapping, read_layout, read_mappings, read_status, read_threads, without
 from migrated.probe.paths import read_path
@@ -125,6 +125,7 @@ class InPlaceRestore:
         """The files on which the deputy holds record locks: path -> a descriptor of it."""
         self._to_close: list[int] = []
         self._file_server = file_server
+        self._served: dict[tuple[int, int], list[Use]] = {}
         self._mapped = mapped or {}
         self._tracees: list[Tracee] = []
         self._descriptors: DescriptorPlan | None = None
@@ -386,8 +387,10 @@ class InPlaceRestore:
             else:
                 self._to_close.append(number)
                 self._hand_over(copy_descriptor(*holder), files[number])
-        for fd in set(self._injected.values()):
-            wanted = [files[number] for number, ours in self._injected.items() if ours == fd]
+        wanting: dict[int, list[OpenFile]] = {}
+        for number, fd in self._injected.items():
+            wanting.setdefault(fd, []).append(files[number])
+        for fd, wanted in wanting.items():
             if wanted[0].fd in self._locked:
                 os.lseek(fd, wanted[0].offset, os.SEEK_SET)
                 fcntl.fcntl(fd, fcntl.F_SETFL, wanted[0].flags)
@@ -510,7 +513,8 @@ class InPlaceRestore:
             return True
         if self._file_server is None:
             return False
-        fd = open_served(self._file_server, self.pid, entry.link, entry.flags & ~CREATION_FLAGS)
+        self._served = self._served or served_files(self._file_server)
+        fd = open_served(self._file_server, self.pid, entry.link, entry.flags & ~CREATION_FLAGS, self._served)
         if fd is None:
             return False
         os.lseek(fd, entry.offset, os.SEEK_SET)

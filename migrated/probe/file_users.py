@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -92,16 +92,13 @@ def open_files(pid: int) -> dict[FileKey, str]:
     return found
 
 
-def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
-    """Those of `open_files` that have this inode number."""
-    return {file: link for file, link in open_files(pid).items() if file[1] == inode}
+def is_used_outside(files: Mapping[FileKey, bool], own: Collection[int]) -> bool:
+    """Whether a process has one of the files open, or mapped shared, that is neither in `own` nor a descendant of one.
 
-
-def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -> bool:
-    """Whether a process has the file open, or mapped shared, that is neither in `own` nor a descendant of one."""
-    access = stat.S_IWUSR if only_writers else _ANY_ACCESS
-    pids = possible_holders(_files_used, {file})
-    return any(_uses(pid, file, access) and not descends_from(pid, own) for pid in pids)
+    `files` tells of each whether `own` can write to it.  If not, only other writers count.
+    """
+    pids = possible_holders(_files_used, files.keys())
+    return any(pid not in own and _uses(pid, files) and not descends_from(pid, own) for pid in pids)
 
 
 def _files_used(pid: int) -> set[FileKey]:
@@ -128,23 +125,24 @@ def all_pids() -> list[int]:
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 
-def _uses(pid: int, file: FileKey, access: int) -> bool:
-    for link in _links(pid, file[1]):
+def _uses(pid: int, files: Mapping[FileKey, bool]) -> bool:
+    for link in _links(pid):
         with contextlib.suppress(OSError):  # closed or unmapped meanwhile
             status = stat_cached(link)
-            if (status.st_dev, status.st_ino) == file and os.lstat(link).st_mode & access:
+            is_written = files.get((status.st_dev, status.st_ino))
+            if is_written is not None and os.lstat(link).st_mode & (_ANY_ACCESS if is_written else stat.S_IWUSR):
                 return True
     return False
 
 
-def _links(pid: int, inode: int) -> Iterator[str]:
-    """The /proc links of a process's descriptors, then those of its shared mappings of `inode`.
+def _links(pid: int) -> Iterator[str]:
+    """The /proc links of a process's descriptors, then those of its shared mappings.
 
     In this order, a process that maps a file and then closes it is seen in one list or the other.
     """
     with contextlib.suppress(OSError):  # it has ended
         yield from (f"/proc/{pid}/fd/{fd}" for fd in os.listdir(f"/proc/{pid}/fd"))
-        for line in maps_lines(pid, f" {inode} "):
+        for line in maps_lines(pid, "s "):
             if line.is_shared:
                 yield f"/proc/{pid}/map_files/{line.map_file}"
 

@@ -7,6 +7,7 @@ compares the copy with that list at the post-restore barrier.
 
 from __future__ import annotations
 
+import bisect
 import itertools
 import os
 import stat
@@ -190,7 +191,7 @@ def _with_paths(pid: int, files: dict[str, OpenedFile]) -> dict[str, OpenedFile]
 
 def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, str | None]:
     """Map each /proc link name of the original to the copy's, or None.  Adjacent mappings may have been merged."""
-    mappings = {_addresses(place): place for place in present if place.startswith(_MAPPED)}
+    mappings = sorted((_addresses(place).start, place) for place in present if place.startswith(_MAPPED))
 
     def find(place: str) -> str | None:
         if place in present:
@@ -198,7 +199,8 @@ def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, s
         if not place.startswith(_MAPPED):
             return None
         start = _addresses(place).start
-        return next((found for addresses, found in mappings.items() if start in addresses), None)
+        after = bisect.bisect_right(mappings, start, key=lambda mapping: mapping[0])
+        return found if after and start in _addresses(found := mappings[after - 1][1]) else None
 
     return {place: find(place) for place in wanted}
 

@@ -74,10 +74,13 @@ def seize_tree(
     except BaseException:
         _abort_seize([tracee for tracees in held.values() for tracee in tracees.values()], freezer)
         raise
-    return {
-        pid: [tracees[tid] for tid in sorted(tracees, key=lambda tid: (tid != pid, tid))]
-        for pid, tracees in held.items()
-    }
+    return {pid: _main_first(pid, tracees) for pid, tracees in held.items()}
+
+
+def _main_first(pid: int, tracees: dict[int, Tracee]) -> list[Tracee]:
+    for tid in tracees.keys() - {pid}:
+        tracees[tid].main_thread = tracees.get(pid)
+    return [tracees[tid] for tid in sorted(tracees, key=lambda tid: (tid != pid, tid))]
 
 
 def _interrupt(held: dict[int, dict[int, Tracee]], new: list[tuple[int, int]], root: int, *, is_frozen: bool) -> None:

@@ -173,6 +173,8 @@ class Tracee:
         self.saved: Registers | None = None
         self.saved_mask = 0
         self._site = 0
+        self.main_thread: Tracee | None = None
+        """That of its process, if they were seized together.  It spares `prepare` a search for each thread."""
         self._memory = -1
         self._cloned_tid = 0
 
@@ -363,7 +365,15 @@ class Tracee:
         """
         self.saved, self.saved_mask = self._registers_to_resume(), self.mask()
         self.set_mask(ALL_SIGNALS)
-        self._site = site or self._find_site()
+        self._site = site or self._main_threads_site() or self._find_site()
+
+    def _main_threads_site(self) -> int:
+        """0 if the main thread has none, or its instruction is gone."""
+        main = self.main_thread
+        with contextlib.suppress(OSError):  # it has been unmapped
+            if main is not None and main.site and main.read(main.site, len(SYSCALL_INSTRUCTION)) == SYSCALL_INSTRUCTION:
+                return main.site
+        return 0
 
     def _registers_to_resume(self) -> Registers:
         """Return the registers with any rseq critical section aborted, before an injected call clears `rseq_cs`."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -116,16 +116,22 @@ def uses_of(pid: int) -> Iterator[Use]:
                 yield Use(path, link, access)
 
 
-def open_served(server: int, pid: int, path: str, flags: int) -> int | None:
+def open_served(
+    server: int, pid: int, path: str, flags: int, served: Mapping[tuple[int, int], list[Use]] | None = None
+) -> int | None:
     """Open `path` as process `pid` sees it, provided that the file server `server` has it open in the same mode.
 
-    Returns None otherwise. Raises OSError.
+    Returns None otherwise. `served`: the server's `served_files`, if the caller has them. Raises OSError.
     """
-    served = {_key(use.link) for use in _served(server) if use.path == path and use.access == flags & os.O_ACCMODE}
-    if not served:
+    try:
+        key = _key(link := f"/proc/{pid}/root{path}")
+    except (FileNotFoundError, NotADirectoryError):
         return None
-    fd = os.open(f"/proc/{pid}/root{path}", flags | os.O_NOFOLLOW | os.O_CLOEXEC)
-    if _key(fd) in served:
+    uses = (served_files(server) if served is None else served).get(key, ())
+    if not any(use.path == path and use.access == flags & os.O_ACCMODE for use in uses):
+        return None
+    fd = os.open(link, flags | os.O_NOFOLLOW | os.O_CLOEXEC)
+    if _key(fd) == key:
         return fd
     os.close(fd)
     return None

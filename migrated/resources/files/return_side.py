@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 
 from migrated.core.deleted_suffix import DELETED
@@ -38,6 +39,8 @@ class ReturningFiles(ReturnSide):
         self._server = back.source.file_server_pid
         self._injected: InjectedFiles | None = None
         self._users: dict[int, list[Credentials]] = {}
+        self._present: dict[int, defaultdict[int | str, set[int]]] = {}
+        """The descriptors of each deputy, by inode number and by link."""
         self._memory = NewSharedMemory()
         if self._server is not None:
             update_paths(self._server, back.states)
@@ -52,6 +55,10 @@ class ReturningFiles(ReturnSide):
             self._keep_home_offsets(process)
             process.injected |= self._kernel.to_inject(process.files)
             state = process.state
+            present = self._present.setdefault(state.pid, defaultdict(set))
+            for entry in process.present:
+                present[entry.inode].add(entry.fd)
+                present[entry.target].add(entry.fd)
             self._users[state.pid] = user, *_ = possible_users(state.pid)
             _compare_roots(state)
             state.mappings, found = self._injected.mapped_files(state, None if _is_chrooted(state) else user)
@@ -87,11 +94,8 @@ class ReturningFiles(ReturnSide):
         is_device = file.kind == "device" and is_chrooted
         if file.kind not in ("file", "directory") and not is_device and not file.link.startswith(LONG_PATH):
             return False
-        in_deputy = [
-            entry.fd
-            for entry in process.present
-            if entry.inode == file.inode or (file.kind != "file" and entry.target == file.link)
-        ]
+        present = self._present[process.state.pid]
+        in_deputy = present[file.inode] if file.kind == "file" else present[file.inode] | present[file.link]
         if file.link.endswith(DELETED) or (file.fd < 0 and file.kind == "file"):
             return file.fd not in in_deputy
         if file.twin in in_deputy or (

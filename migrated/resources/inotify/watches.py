@@ -17,6 +17,7 @@ from migrated.linux import syscalls
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.fs_syscalls import waiting_bytes
 from migrated.linux.poll import readable
+from migrated.linux.poll_budget import PollBudget
 from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.resources.inotify.replay import EventReplayer
@@ -39,8 +40,9 @@ class GuestWatches:
 
     async def run(self, root_of: int, pids: TreePids, idle: IdleWatch) -> None:
         """Wait until the guest uses inotify, then start the replayer.  `root_of` is a process with the guest's root."""
-        while not _watchers(pids):  # a process with its own seccomp filter can create one without a recall
-            await idle.next_poll(_SEARCH_S)
+        budget = PollBudget()
+        while not budget.look(lambda: _watchers(pids)):  # under a filter of its own, it can make one without a recall
+            await idle.next_poll(max(_SEARCH_S, budget.pause_s))
         end = self._replayer_end
         self._replayer = fork_child("teller", {end.fileno()}, lambda: _replayer_main(root_of, pids, end))
 

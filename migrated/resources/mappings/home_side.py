@@ -15,7 +15,7 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,16 +23,16 @@ from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.deputy.process_lock import LOCK_NAME
 from migrated.linux.clock import now
+from migrated.linux.poll_budget import PollBudget
 from migrated.mfs.protocol.content_digests import TABLE_NAME
 from migrated.mfs.server.caching.pausing_search import PausingSearch
 from migrated.probe.file_users import (
     FileKey,
-    has_other_user,
     is_below_mfs,
+    is_used_outside,
     mapped_files,
     mapped_for_writing,
     open_files,
-    opened_by,
 )
 from migrated.probe.other_holders import identity
 from migrated.resources.interface.errors import CannotMove
@@ -42,6 +42,7 @@ from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
 from migrated.resources.mappings.outside_writers import data_files, written_outside
+from migrated.resources.mappings.server_files import ServerFiles
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.recall_messages import FreezePending, RecallWanted
 from omprotocol.reason import Reason
@@ -51,9 +52,8 @@ _CLOSING_S: Final = 0.03
 """How long after the body's last close of a file the file server usually knows of it."""
 _FREEZING_S: Final = 1.0
 """How long FreezePending is believed."""
-_SWEEP_S: Final = 2.0
-_SEARCH_S, _SEARCH_SHARE = 1.0, 0.005
-"""The shortest pause between two searches for writers, and the share of a processor that they may take."""
+_SWEEP_S, _SEARCH_S, _SHARE = 2.0, 1.0, 0.005
+"""The shortest pause between two sweeps and two searches for writers, and the share of a processor for either."""
 BELOW_MFS: Final = Why.MAPPED_BELOW_MFS()
 """Each node has its own cache of /mfs, and nothing watches the other users there."""
 
@@ -73,7 +73,8 @@ class HomeMappings(HomeSide):
         """Where the body runs."""
         self._asked: Session | None = None
         """The session from which a recall has been requested."""
-        self._swept_at = 0.0
+        self._served: ServerFiles | None = None
+        self._swept_at, self._sweeps = 0.0, PollBudget(_SHARE)
         self._search: asyncio.Task[None] | None = None
         self._written_outside = ""
         """A file that the body reads, and another process has mapped writable."""
@@ -112,9 +113,10 @@ class HomeMappings(HomeSide):
         """The tree is frozen.  If it has had home's own pages until now, note from here on who opens its files."""
         if move.target.has_file_server and (move.source is None or not move.source.has_file_server):
             self._departing = move.target
-            for file, one in mapped_files(self.home.pids if move.source is None else self.home.local_pids()).items():
-                if is_below_mfs(os.getpid(), file[0]):
-                    raise CannotMove(self.home.pid, [BELOW_MFS])
+            mapped = mapped_files(self.home.pids if move.source is None else self.home.local_pids())
+            if any(is_below_mfs(os.getpid(), device) for device in {device for device, _ in mapped}):
+                raise CannotMove(self.home.pid, [BELOW_MFS])
+            for file, one in mapped.items():
                 try:
                     self._watching().add(file, one.link, one.name, is_writable=one.is_writable)
                 except OSError as error:
@@ -129,11 +131,12 @@ class HomeMappings(HomeSide):
         if reasons := [reason for file, reason in self._unwatched.items() if file in opened]:
             raise CannotMove(self.home.pid, reasons)
         self._keep_only(opened)
-        for file, watched in self._files.items():
+        for file in self._files:
             self._watching().begin_waits(file)
-            watched.is_checked = not _is_shared(file, watched, self.home.own_pids())
-            if not watched.is_checked:
-                raise CannotMove(self.home.pid, [Why.SHARED_MEMORY()])
+        if _is_shared(self._files, self.home.own_pids()):
+            raise CannotMove(self.home.pid, [Why.SHARED_MEMORY()])
+        for watched in self._files.values():
+            watched.is_checked = not watched.is_wanted
 
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
@@ -142,7 +145,9 @@ class HomeMappings(HomeSide):
             return
         self._departing, self._session = None, move.target
         self._stop_search()
+        self._served = None
         if move.target.file_server_pid is not None:
+            self._served = ServerFiles(move.target.file_server_pid)
             search = self._search_writers(move.target.file_server_pid, move.target.mapped)
             self._search = asyncio.create_task(search, name="writers")
         if not move.target.has_file_server:
@@ -162,19 +167,20 @@ class HomeMappings(HomeSide):
         if self.watch is not None and self._departing is None:
             self._update_own()
             self._ask_for_recall()
-            if now() >= self._swept_at + _SWEEP_S:
-                self._sweep()
+            if now() >= self._swept_at + max(_SWEEP_S, self._sweeps.pause_s):
+                self._sweeps.look(self._sweep)
 
     async def allows(self, wanted: RecallWanted) -> bool:
         if wanted.cause is Cause.MAPPING:
-            server = None if self._session is None else self._session.file_server_pid
-            files = {} if server is None else await asyncio.to_thread(opened_by, server, wanted.inode)
-            return bool(files) and all([await self._may_map(file, link, wanted) for file, link in files.items()])
+            if (served := self._served) is None:
+                return False
+            files = await asyncio.to_thread(served.find, wanted.inode, wanted.name)
+            return bool(files) and all([await self._may_map(served.pid, *one, wanted) for one in files.items()])
         if wanted.tid:  # a host of release 0.2.0 reports the mappings that arrived, which `restoring` has checked
             return True
         await asyncio.sleep(_CLOSING_S)
         self._sweep()
-        if self._written_outside or any(one.is_wanted for one in self._files.values()):
+        if self._written_outside or self._wanted:
             return False
         self._asked = None
         return True
@@ -214,6 +220,10 @@ class HomeMappings(HomeSide):
     def _files(self) -> dict[FileKey, WatchedFile]:
         return {} if self.watch is None else self.watch.files
 
+    @property
+    def _wanted(self) -> list[WatchedFile]:
+        return [] if self.watch is None else list(self.watch.wanted.values())
+
     def _watching(self) -> OpenWatch:
         if self.watch is None:
             self.watch = OpenWatch(self.home.work_dir, self._ask_for_recall)
@@ -224,7 +234,7 @@ class HomeMappings(HomeSide):
         if self.watch is not None:
             self.watch.own = self.home.own_pids()
 
-    async def _may_map(self, file: FileKey, link: str, wanted: RecallWanted) -> bool:
+    async def _may_map(self, server: int, file: FileKey, link: str, wanted: RecallWanted) -> bool:
         if (known := self._files.get(file)) and known.is_checked and known.is_writable >= wanted.is_writable:
             return True
         try:
@@ -233,7 +243,8 @@ class HomeMappings(HomeSide):
             _log.warning("home.mapping_not_watched", extra={"pid": self.home.pid, "why": str(error)})
             return False
         self._watching().begin_waits(file)
-        watched.is_checked = not await asyncio.to_thread(_is_shared, file, watched, self.home.own_pids())
+        own = self.home.own_pids() | {server}  # so that its many descriptors are not read
+        watched.is_checked = not await asyncio.to_thread(_is_shared, {file: watched}, own)
         if not watched.is_checked and known is None and file in self._files:  # nothing is mapped, so nobody need wait
             self._watching().remove(file)
         return watched.is_checked
@@ -247,7 +258,7 @@ class HomeMappings(HomeSide):
                 found = await asyncio.to_thread(_timed_search, server, home.own_pids(), mapped, home.pid, home.run_dir)
             self._written_outside = found.written_outside
             self._ask_for_recall()
-            await asyncio.sleep(max(_SEARCH_S, found.took_s / _SEARCH_SHARE))
+            await asyncio.sleep(max(_SEARCH_S, found.took_s / _SHARE))
             if mapped is not None and not found.has_files:
                 await mapped.pause()
 
@@ -267,7 +278,7 @@ class HomeMappings(HomeSide):
             self._watching().remove(file)
 
     def _ask_for_recall(self) -> None:
-        session, wanted = self._session, [one.name for one in self._files.values() if one.is_wanted]
+        session, wanted = self._session, [one.name for one in self._wanted]
         wanted += filter(None, [self._written_outside])
         if wanted and session is not None and session is not self._asked and self._departing is None:
             self._asked = session
@@ -275,8 +286,9 @@ class HomeMappings(HomeSide):
             self.home.recalls.put_nowait((session.link, request, now()))
 
 
-def _is_shared(file: FileKey, watched: WatchedFile, own: Collection[int]) -> bool:
-    return has_other_user(file, own, only_writers=not watched.is_writable) or watched.is_wanted
+def _is_shared(files: Mapping[FileKey, WatchedFile], own: Collection[int]) -> bool:
+    is_used = is_used_outside({file: one.is_writable for file, one in files.items()}, own)
+    return is_used or any(one.is_wanted for one in files.values())
 
 
 class _Search(NamedTuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from migrated.core.reasons.staying import Why
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
-from migrated.probe.file_users import has_other_user, is_below_mfs, mapped_files
+from migrated.probe.file_users import is_below_mfs, is_used_outside, mapped_files
 from migrated.probe.tree import Survey
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
@@ -25,9 +25,9 @@ class MappingsCheck(Check):
         mapped = {
             file: one for file, one in mapped_files(self.pids).items() if not (one.is_semaphore or file in dormant)
         }
-        if any(has_other_user(file, self.pids, only_writers=not one.is_writable) for file, one in mapped.items()):
+        if is_used_outside({file: one.is_writable for file, one in mapped.items()}, self.pids):
             return [Why.SHARED_MEMORY()]
-        if any(is_below_mfs(tree[0].facts.pid, device) for device, _ in mapped):
+        if any(is_below_mfs(tree[0].facts.pid, device) for device in {device for device, _ in mapped}):
             return [BELOW_MFS]
         if mapped and not kernel_features.has(Feature.OPEN_PERMISSION):
             return [Why.NO_FANOTIFY()]

@@ -59,6 +59,8 @@ class OpenWatch:
 
     def __init__(self, work_dir: Path, on_wanted: Callable[[], None]) -> None:
         self.files: dict[FileKey, WatchedFile] = {}
+        self.wanted: dict[FileKey, WatchedFile] = {}
+        """Those of `files` of which a conflicting open has been seen."""
         self.own: Collection[int] = ()
         self.is_flushed = False
         self.freezing_until = 0.0
@@ -96,6 +98,7 @@ class OpenWatch:
         """Stop watching the file, and let its openers go on."""
         with self._lock:
             watched = self.files.pop(file)
+            self.wanted.pop(file, None)
             self._group.unmark(watched.fd)
             os.close(watched.fd)
             for event in watched.waiting:
@@ -129,10 +132,11 @@ class OpenWatch:
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(self._finish, event)
             status = stat_cached(f"/proc/self/fd/{event.fd}")
-            watched = self.files.get((status.st_dev, status.st_ino))
+            watched = self.files.get(file := (status.st_dev, status.st_ino))
             if watched is None or (opener := identify(event.tid, self.own)) is None:
                 return
             if watched.is_writable or not opens_for_reading(event.tid):
+                self.wanted[file] = watched
                 watched.is_wanted, watched.is_checked = True, False
                 if watched.is_away and event.is_waiting:
                     watched.waiting[event] = opener
@@ -144,7 +148,7 @@ class OpenWatch:
 
         It is safe if home has the current contents, or if the open is for a guest that will use the file only at home.
         """
-        waiting = [(one, event) for one in self.files.values() for event in one.waiting]
+        waiting = [(one, event) for one in self.wanted.values() for event in one.waiting]
         shims = {pid for one, event in waiting for pid in one.waiting[event].shims}
         self._cycles.publish(shims, is_freezing=now() < self.freezing_until)
         if waiting and now() >= self._next_check_at:
