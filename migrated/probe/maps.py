@@ -234,6 +234,11 @@ def without(mappings: list[Mapping], *ranges: tuple[int, int]) -> list[Mapping]:
     return mappings
 
 
+def count_mappings(pid: int) -> int:
+    """Much cheaper than parsing them.  Raises ProcessGone."""
+    return read_text(pid, "maps").count("\n")
+
+
 def read_threads(pid: int) -> list[int]:
     """Thread ids, the main thread first."""
     try:

@@ -37,6 +37,7 @@ from migrated.registry.table import RESOURCES
 from migrated.resources.interface.check import Check, Tables
 from migrated.survey.dormant import dormant_numbers
 from migrated.survey.dormant_memory import LeftAtHome, dormant_memory
+from migrated.survey.size_limits import size_reasons
 from omprotocol.reason import Reason
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
@@ -95,6 +96,7 @@ def _survey(pid: int, left: LeftAtHome, *, for_move: bool) -> Survey:
         reasons = [of_child(refused.facts.pid, reason) for reason in refused.reasons]
     reasons += limit_reasons({*tables, *zombies}, pid)
     reasons += filter(None, [reserved_reason(tables)])
+    reasons += size_reasons(found) if for_move else []
     reasons += [reason for check in checks for reason in check.tree_reasons(found)]
     if facts.seccomp and is_guest(pid):  # the filter and the namespaces are the jail's
         reasons = [Why.PART_OF_GUEST()]

@@ -94,6 +94,7 @@ class Why(Catalog):
     ORPHANS = "it has started {names} in the background, which cannot come along", "It can move once those have ended."
     THREAD_APART = "one of its threads has a {what} of its own", "It can move once that thread has ended."
     SHARED_WITH_PARENT = "it has one {what} with its parent", _START_THERE
+    TOO_MANY = "it has {count} {what}, and at most {most} can move", "It can move once it has fewer."
     SHARED_LIMIT = (
         "it shares the {limit} of {group} with process {other}",
         "Try the parent of all processes under that limit.",
