@@ -14,11 +14,11 @@ PROTOCOL: Final = 2
 
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
-REVISION: Final = 9
+REVISION: Final = 10
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.
 
 It rises at most once between two releases.  3726d46 has revision 0, c3951ee9 has 2, c0c5855f 6, e5507c1e 7,
-and 0404d459 8.
+0404d459 8, and 5737fdea 9.
 """
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
@@ -47,6 +47,8 @@ DEPUTY_ACTS_REVISION: Final = 8
 """The first revision that knows Cause.RECORD_LOCK and Cause.NEW_NAME."""
 DORMANT_MEMORY_REVISION: Final = 9
 """The first revision that recalls a guest before it uses dormant memory."""
+SYNC_REVISION: Final = 10
+"""The first revision that answers a SyncRequest."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -31,6 +31,7 @@ def adjust(guest: GuestState, arrival: Arrival, deferred: DeferredWrites) -> Non
     jail, attributes = guest.jail, arrival.prepare.attributes
     held = seize_tree(guest.pids(), jail)
     threads = [tracee for tracees in held.values() for tracee in tracees]
+    guest.link.pause_sync_points(is_paused=True)
     try:
         deferred.complete()
         # First: any injected call would deliver the stop signal that CRIU has queued, and the parent would hear of it.
@@ -46,6 +47,7 @@ def adjust(guest: GuestState, arrival: Arrival, deferred: DeferredWrites) -> Non
         for kind in guest.kinds:
             kind.adjust(arrival, held)
     finally:
+        guest.link.pause_sync_points(is_paused=False)
         release_all(threads)
 
 

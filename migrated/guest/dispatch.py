@@ -37,7 +37,9 @@ class GuestDispatcher:
         try:
             while True:
                 message = await self._guest.link.receive(self._overtake)
-                if not self._overtake(message):
+                if message.delivery is Delivery.UPDATE:
+                    await self._carry_out(message)
+                elif not self._overtake(message):
                     self._is_idle = False
                     self._holds_packets |= message.holds_packets
                     await self._waiting.put(message)
@@ -56,12 +58,15 @@ class GuestDispatcher:
                 self._holds_packets = False  # these wait for home's acknowledgements
             if message.delivery is not Delivery.ORDER:
                 self._handle(message)
-            elif kinds := self._kinds.get(type(message)):
-                for kind in kinds:
-                    if (work := kind.handle(message)) is not None:
-                        await work
+            elif self._kinds.get(type(message)):
+                await self._carry_out(message)
             else:
                 return message
+
+    async def _carry_out(self, message: Message) -> None:
+        for kind in self._kinds.get(type(message), ()):
+            if (work := kind.handle(message)) is not None:
+                await work
 
     def _overtake(self, message: Message) -> bool:
         """Handle the message now, if it need not wait for earlier orders."""
@@ -72,9 +77,9 @@ class GuestDispatcher:
         return may
 
     def _may_overtake(self, message: Message) -> bool:
-        if message.delivery is Delivery.PACKET and not self._holds_packets:
-            return True
-        return message.delivery is Delivery.URGENT or (self._is_idle and message.delivery is not Delivery.ORDER)
+        if message.delivery is Delivery.PACKET:
+            return self._is_idle or not self._holds_packets
+        return message.delivery is Delivery.URGENT or (self._is_idle and message.delivery is Delivery.STREAM)
 
     def _handle(self, message: Message) -> None:
         for kind in self._kinds.get(type(message), ()):

@@ -70,6 +70,12 @@ class Source:
         while not self.ended and self._read_once():
             pass
 
+    def catch_up(self) -> bool:
+        """Send the available data that the window admits.  Returns whether any data is unacknowledged."""
+        while self._may_read() and self._read_once():
+            pass
+        return self._in_flight > 0
+
     def hang_up(self) -> None:
         """The destination has no reader left: stop reading."""
         self.close()

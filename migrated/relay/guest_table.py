@@ -155,6 +155,11 @@ class GuestRelays:
             if relay.source is not None:
                 relay.source.drain()
 
+    def send_output(self) -> bool:
+        """Like `drain_output`, for a running body.  Returns whether home has yet to acknowledge any output."""
+        in_flight = [relay.source.catch_up() for relay in list(self) if relay.source is not None]
+        return any(in_flight)
+
     def report_peeked_reads(self) -> None:
         """Tell home how much the body has read of the input that was copied ahead (see `peek_ahead`)."""
         for relay in self:

@@ -135,6 +135,11 @@ class HomeRelays:
         """See `treatments.to_body`."""
         return treatments.to_body(message, self.find)
 
+    @property
+    def is_written(self) -> bool:
+        """Whether all of the body's output that has arrived is written at home."""
+        return all(relay.sink is None or relay.sink.is_written for relay in self.relays)
+
     async def written(self, timeout_s: float | None) -> bool:
         """Wait until all of the body's output is written at home.  Returns False if that takes over `timeout_s`."""
         try:

@@ -9,6 +9,7 @@ from migrated.wire.messages import Captured, Delivery, Message, Section
 class InputAvailable(Message, tag="InputWaits"):
     """From home: input is available, and stays there until the body waits for it."""
 
+    is_observable = True
     delivery = Delivery.STREAM
     relay: int
 
@@ -95,6 +96,7 @@ class EndOfInput(Message, tag="EndOfInput"):
 class Broken(Message, tag="Broken"):
     """The destination of a relay has no reader any more."""
 
+    is_observable = True
     delivery = Delivery.STREAM
     relay: int
 
@@ -102,6 +104,7 @@ class Broken(Message, tag="Broken"):
 class Closed(Message, tag="Closed"):
     """The body has closed the socket of a relay.  A mere shutdown for writing is an EndOfInput."""
 
+    is_observable = True
     relay: int
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 
+from migrated.mfs.protocol.sync_points import Synchronize, SyncScope
 from migrated.wire.framing import unpack
 from migrated.wire.link import Link, LinkLost
 from migrated.wire.message_link import Handle, MessageLink
@@ -76,11 +78,17 @@ class JobLink(MessageLink):
             raise LinkLost(self._why_ended or "it is closed")
         await self._standing.send(self._envelope(message))
 
-    def post(self, message: Message) -> None:
+    def post(self, message: Message, *, overtakes: bool = False) -> None:
         if self.on_post is not None:
             self.on_post(message)
         if not self.is_closed:
-            self._standing.post(self._envelope(message))
+            self._standing.post(self._envelope(message), overtakes=overtakes)
+
+    def serving_sync_points(self, scope: SyncScope, synchronize: Synchronize) -> AbstractContextManager[None]:
+        return self._standing.serving_sync_points(scope, synchronize, self._job)
+
+    def pause_sync_points(self, *, is_paused: bool) -> None:
+        self._standing.pause_sync_points(self._job, is_paused=is_paused or self.is_closed)
 
     async def receive(self, handle: Handle | None = None) -> Message:
         while not self._consume_arrived(handle):
@@ -109,6 +117,7 @@ class JobLink(MessageLink):
         if not self.is_closed:
             self._standing.post(ForJob(self._job))
         self.end("it is closed")
+        self.pause_sync_points(is_paused=True)
 
     async def finish(self, timeout_s: float) -> None:
         self.close()

@@ -8,6 +8,7 @@ link.  After Go, home reconnects, both ends state how many messages they have re
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ssl
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
@@ -15,7 +16,9 @@ from functools import partial
 from typing import Any
 
 from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
+from migrated.mfs.protocol.sync_points import Synchronize, SyncScope
 from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
@@ -123,8 +126,8 @@ class Link(MessageLink):
                 raise LinkLost(str(error) or f"it took nothing for {SEND_TIMEOUT_S:g} s") from None
         await self._until(lambda: self.is_connected or not self.is_full)
 
-    def post(self, message: Message) -> None:
-        """Queue a small message without waiting, for example from a callback.
+    def post(self, message: Message, *, overtakes: bool = False) -> None:
+        """Queue a small message without waiting, for example from a callback.  It `overtakes` the write barrier.
 
         A closed link drops it silently: the peer's last messages may still be unread, so only `receive` reports the
         loss.
@@ -138,7 +141,7 @@ class Link(MessageLink):
             for first in self.updates():
                 self.post(first)
         frame = pack(message)
-        if self._behind is not None and not isinstance(message, _NEVER_HELD):
+        if self._behind is not None and not (overtakes or isinstance(message, _NEVER_HELD)):
             self._behind.post(frame)
         else:
             self._write(frame)
@@ -148,6 +151,19 @@ class Link(MessageLink):
         """A program can observe the next message, so that must also wait for changes that no event has reported."""
         if self._order is not None:
             self._order.announce()
+
+    def serving_sync_points(
+        self, scope: SyncScope, synchronize: Synchronize, job: int = 0
+    ) -> contextlib.AbstractContextManager[None]:
+        """On a host: see `SyncPoints.serving`.  A local guest has no FUSE proxy, and so no sync points."""
+        if not isinstance(self._order, RequestOrder):
+            return contextlib.nullcontext()
+        return self._order.sync_points.serving(job, scope, synchronize)
+
+    def pause_sync_points(self, job: int = 0, *, is_paused: bool) -> None:
+        """On a host: see `SyncPoints.pause`."""
+        if isinstance(self._order, RequestOrder):
+            self._order.sync_points.pause(job, is_paused=is_paused)
 
     async def receive(self, handle: Handle | None = None) -> Message:
         """Receive the next message.  Raises LinkLost at the end of the link, and BadMessage for invalid data.

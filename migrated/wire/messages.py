@@ -44,6 +44,8 @@ class Delivery(enum.Enum):
     """At once, unless a pending order `holds_packets`."""
     URGENT = enum.auto()
     """At once, even during an order, which may be waiting for this very message."""
+    UPDATE = enum.auto()
+    """At once, and before any later message, however urgent.  The handler may wait briefly."""
 
 
 class Message(msgspec.Struct, tag_field="t"):

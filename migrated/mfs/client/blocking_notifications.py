@@ -14,6 +14,7 @@ import socket
 import threading
 from typing import Final
 
+from migrated.linux.procfs import read_stat_line
 from migrated.mfs.client.connection import MAX_REQUEST_BYTES
 from migrated.mfs.protocol.fuse_structs import HEADER, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import error_reply
@@ -34,19 +35,24 @@ class BlockingNotifier:
         self._messages: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._write_all, daemon=True)
         self.echoes, self._echo_sender = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        self._told = self._written = 0
+        self.told = self.written = 0
+        """The numbers of the messages that have been queued, and of those that have been written."""
         self._progress = threading.Condition()
 
     @property
     def is_busy(self) -> bool:
         """Whether a message has yet to be written."""
-        return self._told != self._written
+        return self.told != self.written
+
+    def is_blocked(self) -> bool:
+        """Whether the thread waits for a lock in the kernel."""
+        return self.is_busy and read_stat_line(f"self/task/{self._thread.native_id}")[1][0] == "D"
 
     def tell(self, message: memoryview) -> None:
         """Queue a message to be written after all earlier ones. Never blocks."""
         if self._thread.ident is None:
             self._thread.start()
-        self._told += 1
+        self.told += 1
         self._messages.put(bytes(message))
 
     def end(self) -> None:
@@ -66,9 +72,9 @@ class BlockingNotifier:
 
     def wait(self) -> None:
         """Block until the messages that are queued now have been written."""
-        told = self._told
+        told = self.told
         with self._progress:
-            self._progress.wait_for(lambda: self._written >= told)
+            self._progress.wait_for(lambda: self.written >= told)
 
     def _write_all(self) -> None:
         while message := self._messages.get():
@@ -80,5 +86,5 @@ class BlockingNotifier:
                 else:
                     os.write(self._fuse_fd, message)
             with self._progress:
-                self._written += 1
+                self.written += 1
                 self._progress.notify_all()

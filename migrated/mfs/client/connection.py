@@ -26,6 +26,7 @@ from migrated.mfs.client.compiler_mode import PageDropper
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_roots import JobRoots
+from migrated.mfs.client.order_gate import GATED, OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
@@ -100,6 +101,7 @@ class ProxyConnection:
     `held` takes the requests for stand-ins and 32-bit programs (see second_mounts and programs_32_bit).
     `dropper` drops pages instead of `slowly`, so that the reply which makes a lock file can wait for that alone.
     `cached` spares home the sending of what the host's cache has.
+    `gate` holds back what would break the rule of order.
     """
 
     def __init__(
@@ -116,6 +118,7 @@ class ProxyConnection:
         held: HeldRequests | None = None,
         dropper: PageDropper | None = None,
         cached: CachedReads | None = None,
+        gate: OrderGate | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -141,7 +144,7 @@ class ProxyConnection:
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
         self._copies, self._modes, self._mode = copies, modes or {}, ProxyMode()
-        self._roots, self._cached = roots, cached
+        self._roots, self._cached, self._gate = roots, cached, gate
         self._late_until_s = 0.0
         """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
@@ -198,9 +201,23 @@ class ProxyConnection:
         """Answer or queue the request of `count` bytes in `room()`. Returns whether another is likely to follow."""
         request = self._out[self._out_end : self._out_end + count]
         _, opcode, unique, node_id = _REQUEST.unpack_from(request)
-        now, write_behind, mode = time.monotonic(), self._write_behind, self._mode
+        now, self.more_soon = time.monotonic(), False
         self.requests += 1
-        self.more_soon = False
+        gate = self._gate if opcode in GATED else None
+        if gate is not None and gate.holds_request(opcode, node_id, request, now, self._mode.closes):
+            return True
+        return self._serve(request, opcode, unique, node_id, now)
+
+    def take_passed(self) -> None:
+        """Take the requests that the gate holds no longer, as far as there is room."""
+        while self._gate is not None and self._gate.passed and self.has_room():
+            request = self._gate.passed.popleft()
+            _, opcode, unique, node_id = _REQUEST.unpack_from(request)
+            self.room()[: len(request)] = request
+            self._serve(self.room()[: len(request)], opcode, unique, node_id, time.monotonic())
+
+    def _serve(self, request: memoryview, opcode: int, unique: int, node_id: int, now: float) -> bool:
+        count, write_behind, mode = len(request), self._write_behind, self._mode
         if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
             self._hold(self._held, unique, HEADER.unpack(request).pid)
             return True
@@ -324,6 +341,8 @@ class ProxyConnection:
         with contextlib.suppress(Ended):  # unmounted: no process is waiting
             while self._pending:
                 self._write(error_reply(self._pending.popitem()[0], error))
+            for unique in () if self._gate is None else self._gate.abandon():
+                self._write(error_reply(unique, error))
 
     def send(self) -> None:
         """Send as much of the queued data as the stream accepts."""
@@ -423,6 +442,9 @@ class ProxyConnection:
         self._mode.notified(code, message, self._received_at)
         if code in (Notify.INVAL_ENTRY, ECHO):
             self._write_blocking(message)
+            if code == Notify.INVAL_ENTRY and self._gate is not None:
+                self._forget_attributes(directory := number_in(message))
+                self._gate.names.add(directory)
         elif code == STALE_PAGES:
             self._drop_pages(memoryview(invalidate_pages(number_in(message))))
         elif code == FORGET_WANTED:
@@ -461,10 +483,7 @@ class ProxyConnection:
 
     def _invalidate(self, message: memoryview) -> None:
         node_id, offset, _ = _INVAL_INODE.unpack(message)
-        self._xattrs.forget(node_id)
-        self._prefetched.forget(node_id)
-        self._dir_leases.forget(node_id)
-        self._mode.invalidated(node_id)
+        self._forget_attributes(node_id)
         if offset >= 0:
             if self._copies is not None:
                 self._copies.forget(node_id)
@@ -473,6 +492,12 @@ class ProxyConnection:
             return
         with contextlib.suppress(OSError):  # the kernel has forgotten the inode
             os.write(self._fuse_fd, message)
+
+    def _forget_attributes(self, node_id: int) -> None:
+        self._xattrs.forget(node_id)
+        self._prefetched.forget(node_id)
+        self._dir_leases.forget(node_id)
+        self._mode.invalidated(node_id)
 
     def _reply(self, unique: int, message: memoryview) -> None:
         if self._releases is not None and unique in self._unconfirmed:
@@ -490,13 +515,14 @@ class ProxyConnection:
             return
         if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:
             self._held.hold(unique, thread, b"start the 32-bit program " + message[REPLY_HEADER_BYTES:])
-        elif self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
-            self._dropping_pages = False
-            self._write_blocking(message)
+            return
+        write: Callable[[memoryview], None] = self._write
+        if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
+            self._dropping_pages, write = False, self._write_blocking
         elif opcode in MAKES_OR_REMOVES_NAMES and self._dropper is not None and self._dropper.is_busy:
-            self._dropper.tell(message)
-        else:
-            self._write(message)
+            write = self._dropper.tell
+        if self._gate is None or not self._gate.holds_reply(opcode, message, write, self._received_at):
+            write(message)
 
     def _write(self, reply: bytes | memoryview) -> None:
         try:

@@ -12,6 +12,7 @@ from typing import Final
 
 from migrated.linux.procfs import status_field
 from migrated.mfs.protocol.root_mark import mark_as_roots
+from migrated.probe.status import ProcessVanished, descendants
 
 _SLOTS: Final = 4096
 """Home gives no two running jobs the same slot."""
@@ -41,6 +42,15 @@ class JobRoots:
             self._answers[slot] = answer = root, thread, thread in threads.values()
         if answer[2]:
             mark_as_roots(request)
+
+    def find_thread(self, thread: int, job: int = 0) -> int | None:
+        """In the proxy: the ID on this node of a thread that has made a request; None if it is not below the root."""
+        with contextlib.suppress(ProcessVanished):
+            for pid in [root, *descendants(root)] if (root := self._pids[job % _SLOTS]) else ():
+                for name, known_as in _threads_of(pid, {}).items():
+                    if known_as == thread:
+                        return int(name)
+        return None
 
 
 def _threads_of(pid: int, known: dict[str, int]) -> dict[str, int]:

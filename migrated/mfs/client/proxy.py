@@ -10,6 +10,7 @@ import errno
 import os
 import select
 import socket
+import time
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
@@ -18,10 +19,12 @@ from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.cached_reads import RETRY_MS, CachedReads
 from migrated.mfs.client.compiler_mode import CompilerMode
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
+from migrated.mfs.client.expiring_names import ExpiringNames
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
+from migrated.mfs.client.order_gate import OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode, StandingMode
 from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -33,6 +36,8 @@ STALL_S: Final = scaled(30.0)
 """Default for how long home may stay silent while a reply is outstanding."""
 _LAZY_MS: Final = 10
 """How long requests that are not urgent wait for company: longer than a short command takes to start the next."""
+_GATE_MS: Final = 1
+"""How often the gate is polled while it holds something."""
 _QUEUED_MAX: Final = 4096
 """A flush reads at most this many requests, in case the body makes new ones as fast as they are answered."""
 _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
@@ -90,6 +95,8 @@ def run_proxy(
         modes: dict[int, ProxyMode] = {} if flushes is None else {LATE_WRITES: StandingMode(jobs)}
         if modes and jobs is not None and held is not None:
             modes[NO_OPENS] = CompilerMode(jobs, held, compilers_dropper)
+        points = None if flushes is None else flushes.sync_points
+        gate = OrderGate(ExpiringNames(fuse_fd, notifier), points, jobs, roots)
         connection = ProxyConnection(
             fuse_fd,
             stream,
@@ -101,9 +108,10 @@ def run_proxy(
             held=held,
             dropper=dropper,
             cached=cached,
+            gate=gate,
         )
         try:
-            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
+            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held, gate)
         except Ended as end:
             return ProxyResult(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
@@ -124,14 +132,17 @@ def _run(
     stall_s: float | None,
     flushes: RequestOrder | None,
     held: HeldRequests | None,
+    gate: OrderGate,
 ) -> NoReturn:
     poller, stream_fd = select.poll(), stream.fileno()
     if stop_fd is not None:
         poller.register(stop_fd, select.POLLIN)
     if held is not None:
         poller.register(held.proxys_end, select.POLLIN)
+    answers_fd = -1 if flushes is None else flushes.sync_points.proxys_end.fileno()
     if flushes is not None:
         flushes.watch(fuse_fd)
+        poller.register(answers_fd, select.POLLIN)
     fuse_mask = stream_mask = -1
     more = True
     while True:
@@ -146,7 +157,7 @@ def _run(
         if wanted != stream_mask:
             stream_mask = wanted
             poller.register(stream_fd, wanted)
-        events = poller.poll(0 if more else _wait_ms(connection, stall_s))
+        events = poller.poll(0 if more else _GATE_MS if gate else _wait_ms(connection, stall_s))
         is_readable = more
         for fd, _ in events:
             if fd == fuse_fd:
@@ -157,6 +168,8 @@ def _run(
                 is_readable = True
             elif fd == stop_fd:
                 raise Ended(ProxyEndReason.STOPPED)
+            elif fd == answers_fd:
+                gate.poll(time.monotonic())
             elif held is not None and fd == held.proxys_end.fileno():
                 if not held.pass_reply(fuse_fd):
                     raise Ended(ProxyEndReason.STOPPED)
@@ -164,6 +177,11 @@ def _run(
                 _begin_flush(connection, fuse_fd, flushes)
             elif connection.has_room():
                 connection.take(echoes.recv_into(connection.room()))
+        if gate:
+            gate.poll(time.monotonic())
+            if flushes is not None:
+                flushes.takes_requests()
+            connection.take_passed()
         if connection.has_waiting_reads():
             connection.retry_reads()
         if connection.is_urgent() or not events or connection.late_s() == 0:

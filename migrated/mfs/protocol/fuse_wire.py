@@ -121,6 +121,13 @@ def invalidate_name(directory: int, name: bytes, *, expire_only: bool = True) ->
     return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
 
 
+def split_messages(messages: bytes) -> Iterator[bytes]:
+    """Each of a sequence of whole messages."""
+    start = 0
+    while start < len(messages):
+        yield messages[start : (start := start + message_length(messages, start))]
+
+
 def invalidated_name(message: Buffer) -> tuple[int, bytes]:
     """The directory and the name in a result of `invalidate_name`."""
     body = bytes(message[REPLY_HEADER_BYTES:])

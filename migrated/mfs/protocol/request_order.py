@@ -16,6 +16,7 @@ import select
 from collections import deque
 
 from migrated.mfs.protocol.sequence import Counts, Order
+from migrated.mfs.protocol.sync_points import SyncPoints
 
 
 class RequestOrder(Order):
@@ -32,6 +33,8 @@ class RequestOrder(Order):
         """The RELEASEs that home is to confirm."""
         self.asked = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         """An eventfd that is readable when the shim has requested a flush."""
+        self.sync_points = SyncPoints()
+        """The other way round: they keep file operations from overtaking the shim's messages."""
         self._queue = select.epoll()  # unlike a copy of /dev/fuse, it does not keep the mount alive
         self._is_unsettled = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("?")
         self._flushes: deque[tuple[int, int, int]] = deque()
@@ -40,7 +43,7 @@ class RequestOrder(Order):
     @property
     def for_proxy(self) -> set[int]:
         """The descriptors that the proxy needs."""
-        return {self.tell, self.asked, self._queue.fileno()}
+        return {self.tell, self.asked, self._queue.fileno(), self.sync_points.proxys_end.fileno()}
 
     def poll(self) -> None:
         """In the shim: request a flush if a write or a RELEASE may be outstanding.

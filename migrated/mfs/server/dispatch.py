@@ -95,6 +95,10 @@ _USERLESS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
 """Requests that the kernel makes on behalf of no user, and that need no permissions."""
 _REVEALING_NOTHING: Final = _USERLESS | {Opcode.FLUSH}
 """Requests whose replies reveal nothing about changes at home."""
+_NOT_ORDERED: Final = _REVEALING_NOTHING | {Opcode.WRITE, Opcode.INIT}
+"""The reply to any other request comes after the invalidations for all changes so far (see docs/dev/order.md)."""
+_ASKING_ATTRIBUTES: Final = frozenset({Opcode.GETATTR, Opcode.STATX})
+_TELLING_ATTRIBUTES: Final = _ASKING_ATTRIBUTES | {Opcode.SETATTR}
 
 _OPERATIONS: Final[dict[int, FuseOperation]] = {
     **ops_names.OPERATIONS,
@@ -126,6 +130,8 @@ class ServedConnection:
         self._used = 0
         self._earlier = b""
         """What is sent before `_view`: invalidations, which may not fit there, and the replies before them."""
+        self._reply_at = 0
+        """Where the reply to the present request begins in `_view`."""
         self._has_revealed = False
         self._operations = _OPERATIONS
         self._compilers: CompilerOperations | None = None
@@ -188,12 +194,16 @@ class ServedConnection:
             header = compilers.prepare(header, body)
             opcode = header.opcode
         changes = opcode == Opcode.WRITE or (header.uid != REPLAY_UID and changes_something(opcode, body))
+        is_ordered = compilers is None and opcode not in _NOT_ORDERED and header.uid != REPLAY_UID
+        if watch is not None and is_ordered and opcode not in _ASKING_ATTRIBUTES:
+            watch.poll()  # or earlier events would be taken for the request's own, or for newer than its reply
         if changes and self.before_change is not None:
             self.before_change()
         is_logged = session.inotify_log.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
         if is_logged:
             session.inotify_log.collect()
         session.nodes.trim(len(session.files) + len(session.directories) + (undo.descriptors if undo else 0))
+        self._reply_at = self._used
         if (changes or opcode in FENCED) and self._is_fenced(header, message, body, changes=changes):
             self._refuse(header, body)
         elif undo is None:
@@ -204,13 +214,23 @@ class ServedConnection:
             self._skip_own_events(header, body)
         if watch is None:
             return
+        own = (header.nodeid, changed_names(opcode, body)) if changes else (0, [])
         if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
-        elif changes:
-            watch.poll(header.nodeid, changed_names(opcode, body))
+        elif is_ordered:
+            self._put_before_reply(watch.before_reply(header.nodeid if opcode in _TELLING_ATTRIBUTES else 0, *own))
             self._has_revealed = False
-            if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
-                watch.record(node)
+        elif changes:
+            watch.poll(*own)
+            self._has_revealed = False
+        if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
+            watch.record(node)
+
+    def _put_before_reply(self, invalidations: bytes) -> None:
+        if invalidations:
+            replies = bytes(self._view[: self._used])
+            self._earlier += replies[: self._reply_at] + invalidations + replies[self._reply_at :]
+            self._used = 0
 
     def _is_fenced(self, header: Header, message: memoryview, body: memoryview, *, changes: bool) -> bool:
         if self._fence is None:
@@ -311,8 +331,8 @@ class ServedConnection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED or header.unique == NO_ANSWER:
                 return True
-            if opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID:
-                self._after_naming(header, body)
+            if opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID and session.directory_prefetch_budget:
+                prefetch_directory(session, header.nodeid)
             if session.ahead:
                 self._add_messages(session.ahead)
             size = len(answer)
@@ -332,18 +352,6 @@ class ServedConnection:
             return False
         return True
 
-    def _after_naming(self, header: Header, body: memoryview) -> None:
-        """A new name may be a lock file, so the changes at home must reach the host before the reply does."""
-        session = self.session
-        if session.directory_prefetch_budget:
-            prefetch_directory(session, header.nodeid)
-        if session.watch is None or self._compilers is not None:
-            return
-        if invalidations := session.watch.named(header.nodeid, changed_names(header.opcode, body)):
-            self._add_messages(session.ahead)
-            self._earlier += bytes(self._view[: self._used]) + invalidations
-            self._used = 0
-
     def _fail(self, header: Header, error: int, detail: bytes = b"") -> None:
         if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:
             start = self._used + REPLY_HEADER_BYTES
@@ -353,7 +361,7 @@ class ServedConnection:
     def _reply(self, header: Header, size: int, error: int) -> None:
         length = REPLY_HEADER_BYTES + size
         REPLY_HEADER.pack_into(self._view, self._used, length, error, header.unique)
-        self._used += length
+        self._reply_at, self._used = self._used, self._used + length
 
     def _init(self, body: memoryview) -> bytes:
         options = self.session.options

@@ -44,7 +44,7 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
     node = session.nodes.known(header.nodeid)
     if session.watch is not None:
-        session.watch.skip_own_writes(header.nodeid)
+        session.watch.before_attributes(header.nodeid)
         if node is not None and node.kind == stat.S_IFREG and not node.handles:  # fstat(2) would not be retried
             session.watch.check_name(node)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)

@@ -163,6 +163,8 @@ def _rename(session: ServerSession, source: int, target: int, flags: int, names:
     nodes.renamed(new_dir, new)
     if flags:  # the names may have been exchanged
         nodes.renamed(old_dir, old)
+    if session.watch is not None:
+        session.watch.renamed((old_dir.id, old), (new_dir.id, new))
     session.attr_leases.renamed((old_dir.id, old), (new_dir.id, new), time.monotonic())
     return b""
 

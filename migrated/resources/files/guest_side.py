@@ -17,21 +17,23 @@ from migrated.relay.guest_end import GuestRelay
 from migrated.resources.files.epoll_emulation import epoll_error, watches_mounts
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
 from migrated.resources.files.memfd import read_memfds
-from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved
+from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved, SyncAnswer
 from migrated.resources.files.msync import write_back
 from migrated.resources.files.shared_offsets import GuestOffsets
+from migrated.resources.files.sync_exchange import GuestExchange
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 
 
 class GuestFiles(GuestSide):
-    handles = (OffsetMoved,)
+    handles = (OffsetMoved, SyncAnswer)
     relayed = ("file",)
     syscalls = (FSTATFS, EPOLL_CTL, EXECVE, EXECVEAT)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._offsets = guest.cleanup.enter_context(contextlib.closing(GuestOffsets()))
+        self._exchange = GuestExchange(guest)
         self._file_systems = FstatfsEmulator()
         self.emulators.append(self._file_systems)
         plan = arrival.prepare.section(FilePlan)
@@ -48,10 +50,17 @@ class GuestFiles(GuestSide):
     def at_barrier(self, arrival: Arrival) -> None:
         plan = arrival.prepare.section(FilePlan)
         self._offsets.take(self.guest.body, plan.followed)
+        self.guest.cleanup.enter_context(self._exchange.serving(shares_offsets=bool(self._offsets)))
         if plan.has_tmpfiles and self.guest.spec.root == "mfs":
             arrival.in_background(partial(asyncio.to_thread, _open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root"))
 
-    def handle(self, message: Message) -> Awaitable[None]:
+    def resume(self) -> None:
+        self.guest.link.pause_sync_points(is_paused=False)
+
+    def handle(self, message: Message) -> Awaitable[None] | None:
+        if isinstance(message, SyncAnswer):
+            self._exchange.answered(message)
+            return None
         assert isinstance(message, OffsetMoved)
         return self._offsets.apply(message, self.guest.link.post)
 
@@ -77,6 +86,7 @@ class GuestFiles(GuestSide):
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
+        self.guest.link.pause_sync_points(is_paused=True)
         await asyncio.to_thread(write_back, departure.pids)
         yield
 

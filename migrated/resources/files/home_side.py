@@ -19,11 +19,12 @@ from migrated.resources.files.busy_files import BusyFiles
 from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.kernel_files import KernelFiles
-from migrated.resources.files.messages import FilePlan, OffsetMoved
+from migrated.resources.files.messages import FilePlan, OffsetMoved, SyncRequest
 from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
+from migrated.resources.files.sync_exchange import answer_sync
 from migrated.resources.files.written_files import WrittenFiles
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.resources.interface.home import Home, Session
@@ -33,7 +34,7 @@ from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
 
 
 class HomeFiles(HomeSide):
-    handles = (OffsetMoved,)
+    handles = (OffsetMoved, SyncRequest)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -122,8 +123,11 @@ class HomeFiles(HomeSide):
         yield
 
     def handle(self, message: Message, session: Session) -> None:
-        assert isinstance(message, OffsetMoved)
-        self._files.offsets.apply(message)
+        if isinstance(message, SyncRequest):
+            answer_sync(self.home, session.link, message, self._files.offsets.unconfirmed)
+        else:
+            assert isinstance(message, OffsetMoved)
+            self._files.offsets.apply(message)
 
     def resume(self) -> None:
         self._written.close_late()

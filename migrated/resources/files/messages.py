@@ -4,19 +4,37 @@ from __future__ import annotations
 
 import msgspec
 
-from migrated.wire.messages import Captured, Message, Prepare, Section
+from migrated.wire.messages import Captured, Delivery, Message, Prepare, Section
 
 
 class OffsetMoved(Message, tag="OffsetMoved"):
     """The sender's offset of the file that was descriptor `fd` at departure.
 
-    `as_told` marks an acknowledgement: the sender has applied the offset that the other side reported.
+    `as_told` marks an acknowledgement: the sender has applied the offset that the other side reported.  `serial`:
+    counts home's reports for this file, one of which can overtake another at a sync point; 0 if they are not counted.
     """
 
-    holds_packets = True
+    delivery = Delivery.UPDATE
     fd: int
     offset: int
     as_told: bool = False
+    serial: int = 0
+
+
+class SyncRequest(Message, tag="SyncRequest"):
+    """From the host: the job is at a sync point, and waits for the SyncAnswer with this number."""
+
+    is_effect = False
+    is_observable = True
+    number: int
+
+
+class SyncAnswer(Message, tag="SyncAnswer"):
+    """From home: it has carried out all earlier messages, and has sent its changed offsets."""
+
+    is_effect = False
+    delivery = Delivery.URGENT
+    number: int
 
 
 class MemfdState(msgspec.Struct):

@@ -1,8 +1,8 @@
 """Synchronizes file offsets that a body and processes at home use in turns, as parent and child do after a fork.
 
-Each kernel has its own offset.  Processes that take turns must notify each other, by a pipe, a socket or a signal, so a
-changed offset is sent ahead of every such message.  If both sides move an offset with no message in between, it is no
-longer synchronized: they may be seeking under a lock, and a seek by the shim would disturb that.  For logs, see
+Each kernel has its own offset.  Processes that take turns must notify each other, so a changed offset is sent ahead of
+every message that a program can observe, and at every sync point (see sync_exchange).  If both sides move an offset
+with neither in between, it is no longer synchronized: a seek by the shim would disturb theirs.  For logs, see
 migrated.mfs.server.shared_descriptions.
 
 A file counts as a log if it is open write-only or as standard output or error, its offset is at the end, and it is not
@@ -23,9 +23,12 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.files.messages import OffsetMoved
+from omprotocol.timeouts import scaled
 
 _SYNCED_MAX = 16
 """Each synchronized offset adds about 15 microseconds to every observable message."""
+_SEEK_TIMEOUT_S = scaled(2.0)
+"""A seek waits for a read or write in progress, and all later messages wait for the seek."""
 
 
 @dataclass
@@ -34,6 +37,7 @@ class _SyncedOffset:
 
     fd: int
     told: int
+    serial: int = 0
     is_contested: bool = False
     is_seeking: bool = False
 
@@ -60,7 +64,10 @@ class _Offsets:
         for number, file in self._files.items():
             if not (file.is_contested or file.is_seeking) and (offset := file.offset()) != file.told:
                 file.told = offset
-                yield OffsetMoved(number, offset)
+                yield self._report(number, file)
+
+    def _report(self, number: int, file: _SyncedOffset) -> OffsetMoved:
+        return OffsetMoved(number, file.told)
 
     def close(self) -> None:
         """Stop synchronizing and close the duplicates.  Idempotent."""
@@ -95,6 +102,19 @@ class HomeOffsets(_Offsets):
     def followed(self) -> dict[int, tuple[int, int]]:
         """The offsets that a guest shim is to synchronize: descriptor -> inode number and agreed offset."""
         return {number: (os.stat(file.fd).st_ino, self._body_offsets[number]) for number, file in self._files.items()}
+
+    def unconfirmed(self) -> list[OffsetMoved]:
+        """Like `changes`, with the earlier reports that the host has not acknowledged."""
+        changed = {moved.fd: moved for moved in self.changes()}
+        return [
+            changed.get(number) or OffsetMoved(number, file.told, serial=file.serial)
+            for number, file in self._files.items()
+            if number in changed or not (file.is_contested or file.told == self._body_offsets[number])
+        ]
+
+    def _report(self, number: int, file: _SyncedOffset) -> OffsetMoved:
+        file.serial += 1
+        return OffsetMoved(number, file.told, serial=file.serial)
 
     def agreed(self, entry: Descriptor) -> int:
         """The last offset that home and the body both had."""
@@ -135,11 +155,18 @@ class GuestOffsets(_Offsets):
                 if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == inode:
                     self._files[number] = _SyncedOffset(copy_descriptor(pid, number), agreed)
 
+    def __bool__(self) -> bool:
+        return bool(self._files)
+
     async def apply(self, moved: OffsetMoved, post: Callable[[OffsetMoved], None]) -> None:
         """Apply an offset that home has reported, and acknowledge it if the seek was done."""
-        if (file := self._files.get(moved.fd)) is None:
+        if (file := self._files.get(moved.fd)) is None or 0 < moved.serial <= file.serial:
             return
-        file.is_seeking = True
-        if await asyncio.to_thread(file.follow, moved.offset):
-            post(OffsetMoved(moved.fd, moved.offset, as_told=True))
+        file.serial, file.is_seeking = moved.serial, True
+        try:
+            async with asyncio.timeout(_SEEK_TIMEOUT_S):
+                if await asyncio.to_thread(file.follow, moved.offset):
+                    post(OffsetMoved(moved.fd, moved.offset, as_told=True))
+        except TimeoutError:  # the body uses the offset at the same time
+            file.is_contested = True
         file.is_seeking = False

@@ -41,6 +41,7 @@ class SocketInputReady(Message, tag="InputThere"):
     Home reads or accepts only after a SocketInputWanted.
     """
 
+    is_observable = True
     delivery = Delivery.URGENT
     local: Address
     remote: Address

@@ -30,6 +30,7 @@ class FifoFound(Message, tag="FifoFound"):
 class FifoReady(Message, tag="FifoReady"):
     """From home: the other end of the FIFO is open.  Only a non-blocking writer gets `is_there` False."""
 
+    is_observable = True
     delivery = Delivery.URGENT
     relay: int
     is_there: bool = True
@@ -38,6 +39,7 @@ class FifoReady(Message, tag="FifoReady"):
 class FifoOpened(Message, tag="FifoTaken"):
     """From the host: the body has opened the FIFO, and the relay starts."""
 
+    is_observable = True
     relay: int
 
 
@@ -102,4 +104,5 @@ class TokenWanted(Message, tag="TokenWanted"):
 class Tokens(Message, tag="Tokens"):
     """From home: one token, in answer to TokenWanted.  From the host: tokens that the job has released or not taken."""
 
+    is_observable = True
     tokens: bytes

@@ -255,7 +255,7 @@ class HomeSemaphores(HomeSide):
             return semaphore.try_wait()
         if call.operation is not Operation.POST:
             return semaphore.wait(call.thread, is_last_try=call.operation is Operation.LAST_TRY)
-        if all(relay.sink is None or relay.sink.is_written for relay in self.home.relays.relays):
+        if self.home.relays.is_written:
             self._stalled_since.pop(call.thread, None)
             return semaphore.post()
         self._spawn(self._when_written(call), "post")

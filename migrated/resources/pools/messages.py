@@ -88,6 +88,7 @@ class SemaphoreReady(Message, tag="SemaphoreReady"):
 class PipeFilled(Message, tag="GuardedPipeFilled"):
     """From home: a guarded pipe has data.  Not repeated until the next PipeWanted, or an EMPTY queue."""
 
+    is_observable = True
     delivery = Delivery.STREAM
     is_harmless = True
     relay: int

@@ -101,6 +101,7 @@ class GuestSignals(GuestSide):
                 return
         self._number += 1
         self._pending[self._number] = request
+        self.guest.relays.send_output()
         self.guest.link.post(SendSignal(self._number, request.sender, (real, effective), request.target, signo, info))
 
     def _handle_during_restore(self, call: InterceptedCall, sender: int) -> None:

@@ -40,6 +40,7 @@ class ProxyConnected(Message, tag="Called"):
     `with_sender`: the relay carries all datagrams sent to that proxy, each with its sender's name.
     """
 
+    is_observable = True
     proxy: int = msgspec.field(name="door")  # its key in release 0.2.0
     relay: int
     with_sender: bool = False
@@ -48,6 +49,7 @@ class ProxyConnected(Message, tag="Called"):
 class AbstractNameConnected(Message, tag="CalledByName"):
     """From the host: like ProxyConnected, for an abstract name at home."""
 
+    is_observable = True
     name: bytes
     relay: int
     with_sender: bool = False
@@ -56,6 +58,7 @@ class AbstractNameConnected(Message, tag="CalledByName"):
 class OwnListenerConnected(Message, tag="OwnListenerConnected"):
     """From the host: like ProxyConnected, for the body's own listener, whose relay is `listener`."""
 
+    is_observable = True
     relay: int
     listener: int
 
@@ -63,6 +66,7 @@ class OwnListenerConnected(Message, tag="OwnListenerConnected"):
 class ConnectionAccepted(Message, tag="Answered"):
     """From either side: the connection is established.  Home reports a refusal with EndOfInput and Broken."""
 
+    is_observable = True
     delivery = Delivery.STREAM
     relay: int
 
@@ -94,6 +98,7 @@ class IncomingUnixConnection(Message, tag="Incoming"):
     The host answers ConnectionAccepted once the body has accepted it, which starts the relay, or refuses with Closed.
     """
 
+    is_observable = True
     delivery = Delivery.STREAM
     relay: int
     listener: int

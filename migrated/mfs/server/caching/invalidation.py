@@ -20,7 +20,7 @@ from migrated.linux import fs_syscalls
 from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
 from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
-from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages, split_messages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
 from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
@@ -179,6 +179,11 @@ class Invalidator:
             self._prefetched[node.parent.id, node.name] = node.id
             self._prefetched_until = time.monotonic() + held_s + self._cache_s
 
+    def renamed(self, old: Slot, new: Slot) -> None:
+        """Record that the guest has renamed or exchanged two names, which its kernel has done in its cache too."""
+        for slot, node_id in ((new, self._node_of(*old)), (old, self._node_of(*new))):
+            self._sent[slot] = node_id or MISSING
+
     def writes(self, node_id: int) -> None:
         """Record that the guest has written to this file.
 
@@ -208,14 +213,14 @@ class Invalidator:
             nodes.contested.append(slot)
             raise OSError(errno.ESTALE, "the file has moved")
 
-    def skip_own_writes(self, node_id: int) -> None:
-        """Call this before reading the attributes of a file for a reply.
+    def before_attributes(self, node_id: int) -> None:
+        """Call this before reading the attributes of a file for a reply, which tells of all writes so far.
 
-        Otherwise the events of the guest's writes would become an invalidation right after that reply. The kernel may
-        then ignore the reply, and read from pages that are out of date.
+        Otherwise their events would become an invalidation right after that reply. The kernel may then ignore the
+        reply, and read from pages that are out of date.
         """
-        if node_id in self._written:
-            self.poll(node_id)
+        self._written.add(node_id)
+        self.poll()
 
     def poll(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
         """Turn pending inotify events into invalidations.
@@ -333,14 +338,25 @@ class Invalidator:
         """
         self.poll()
         locked = self._attr_leases.nodes.known(node_id)
-        self._refresh(filter(None, self._take_changed() | {locked}), invalidate_pages)
+        stored_to = () if self.data_files is None else self.data_files.check()
+        self._refresh(filter(None, {locked, *self._take_changed(), *stored_to}), invalidate_pages)
         return self.take() + invalidate_pages(MISSING)
 
-    def named(self, directory: int, names: Collection[bytes]) -> bytes:
-        """Like `gained`, before the guest learns that it has made or removed these names, as of a lock file."""
-        self.poll(directory, names)
-        self._refresh(self._take_changed(), stale_pages)
-        return self.take()
+    def before_reply(self, about: int, changed: int, names: Collection[bytes]) -> bytes:
+        """Return the invalidations to send before any other reply, since each can tell a job of a change at home.
+
+        `changed` and `names` are as for `poll`. A changed name may be a lock file, so pages are dropped as in `gained`.
+        The attributes of the node that the reply is `about` are invalidated after it, or the kernel would ignore them.
+        """
+        self.poll(changed, names)
+        if names:
+            self._refresh(self._take_changed(), stale_pages)
+        if not self._invalidations:
+            return b""
+        later, earlier = invalidate_attributes(about), bytearray()
+        for message in split_messages(self.take()):
+            (self._invalidations if message == later else earlier).extend(message)
+        return bytes(earlier)
 
     def _take_changed(self) -> set[Inode]:
         """The pages of a closed file are checked when it is opened."""

@@ -212,6 +212,8 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
         for text, comes in (("text", True), ("text", False), ("longer", True), ("longer", False)):
             if comes:
                 (tmp_path / "file").write_text(text)
+                session.watch.poll()
+                session.watch.take()
             ahead = notification(Notify.STORE, struct.pack("=QQI4x", node, 0, len(text)) + text.encode())
             answers = told(Opcode.OPEN, node, bytes(8))
             assert answers.startswith(ahead) == comes

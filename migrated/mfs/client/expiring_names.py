@@ -1,0 +1,65 @@
+"""Keeps a job from using a cached name whose invalidation has reached the host, but not yet its kernel.
+
+The kernel expires a name only under the lock of its directory. A job that makes a lock file there holds that lock until
+it has its reply, so the reply cannot wait for the invalidation. But every path walk first checks the permissions of the
+directory. So the proxy invalidates the directory's attributes, which takes no lock, and holds the GETATTR for them
+until the name has expired.
+
+A call that changes the directory checks the permissions once more, under the lock. Such a GETATTR must pass.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes
+from migrated.probe.status import read_syscall
+
+if TYPE_CHECKING:
+    from migrated.mfs.client.blocking_notifications import BlockingNotifier
+
+_WITHOUT_LOCK: Final = frozenset({4, 5, 6, 21, 59, 80, 89, 262, 267, 269, 322, 332, 439})
+"""The calls that only walk a path: stat, access, readlink and execve in all their forms, and chdir."""
+_OPEN_FLAGS_AT: Final = {2: 1, 257: 2}
+"""For open and openat, which lock the directory only to create a file: the index of their flags."""
+
+
+class ExpiringNames:
+    """The directories in which `notifier` has yet to expire a name."""
+
+    def __init__(self, fuse_fd: int, notifier: BlockingNotifier) -> None:
+        self._fuse_fd, self._notifier = fuse_fd, notifier
+        self._last: dict[int, int] = {}
+        """By directory: the number of its last invalidation among the notifier's messages."""
+
+    def add(self, directory: int) -> None:
+        """The notifier has just been told to expire a name in this directory."""
+        self._last[directory] = self._notifier.told
+        self.distrust(directory)
+
+    def __contains__(self, directory: int) -> bool:
+        if self._last and not self._notifier.is_busy:
+            self._last.clear()
+        return self._last.get(directory, 0) > self._notifier.written
+
+    def distrust(self, directory: int) -> None:
+        """Make the kernel drop the directory's attributes, and ignore those in a reply that it is waiting for."""
+        with contextlib.suppress(OSError):  # the kernel has forgotten the inode
+            os.write(self._fuse_fd, invalidate_attributes(directory))
+
+    def may_be_in_the_way(self, find_thread: Callable[[], int | None]) -> bool:
+        """Whether the notifier waits for a lock that a thread with a held request may have."""
+        if not self._notifier.is_blocked():
+            return False
+        if (tid := find_thread()) is None:
+            return True
+        try:
+            call = read_syscall(tid)
+        except OSError:  # it has been killed
+            return True
+        if call.number in _OPEN_FLAGS_AT:
+            return bool(call.arguments[_OPEN_FLAGS_AT[call.number]] & os.O_CREAT)
+        return not call.is_running and call.number not in _WITHOUT_LOCK
