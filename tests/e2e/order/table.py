@@ -1,0 +1,119 @@
+"""The games of the table, and how one is played."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import random
+from pathlib import Path
+from typing import NamedTuple
+
+from omlab.cluster import Cluster
+from omlab.node import Node
+from tests.e2e.conftest import PYTHON, ask, start
+from tests.e2e.order.delays import DELAYS, delaying
+from tests.e2e.order.program.channels import CHANNELS
+from tests.support import clusters
+from tests.support.placed_lab import is_placed
+
+PROGRAM = Path(__file__).with_name("program")
+DIRECTORIES = {"ext4": "/tmp", "tmpfs": "/var/tmp"}
+
+
+class Place(NamedTuple):
+    """Where a player runs, and how it gets there."""
+
+    node: int
+    is_placed: bool = False
+
+
+_HOME, _MOVED, _PLACED = Place(0), Place(2), Place(2, is_placed=True)
+PAIRS = {
+    "home and moved": (_HOME, _MOVED),
+    "home and placed": (_HOME, _PLACED),
+    "moved to one host": (_MOVED, _MOVED),
+    "placed on one host": (_PLACED, _PLACED),
+    "moved and placed on one host": (_MOVED, _PLACED),
+    "moved to two hosts": (_MOVED, Place(3)),
+    "placed on two hosts": (_PLACED, Place(3, is_placed=True)),
+}
+_NEVER_PLACED = ("semaphore", "Value", "TCP socket")
+"""The first two do not survive an exec, and a process with the third starts at home."""
+
+
+class Game(NamedTuple):
+    channel: str
+    pair: str
+    file_system: str
+    delays: tuple[str, ...] = tuple(DELAYS)
+
+    def __str__(self) -> str:
+        delays = () if self.delays == tuple(DELAYS) else self.delays
+        return ", ".join([self.channel, self.pair, self.file_system, *delays])
+
+
+class Outcome(NamedTuple):
+    """`wrong`: for each wrong look its name, the delay, and what was seen.  `recalls`: why players came home."""
+
+    wrong: list[tuple[str, str, str]]
+    recalls: list[str]
+
+
+def all_games() -> list[Game]:
+    return [
+        Game(channel, pair, file_system)
+        for channel, pair, file_system in itertools.product(CHANNELS, PAIRS, DIRECTORIES)
+        if not (channel in _NEVER_PLACED and any(place.is_placed for place in PAIRS[pair]))
+    ]
+
+
+def drawn_games(seed: int, delays: int) -> list[Game]:
+    """One game for each channel, with some of the delays."""
+    rng = random.Random(seed)
+    return [
+        rng.choice(list(games))._replace(delays=tuple(rng.sample(list(DELAYS), delays)))
+        for _, games in itertools.groupby(all_games(), lambda game: game.channel)
+    ]
+
+
+def play(cluster: Cluster, game: Game) -> Outcome:
+    """Play one round for each delay, after one without any, in which the helpers start their threads."""
+    home, places, wrong = cluster.nodes[1], PAIRS[game.pair], []
+    hosts = [cluster.nodes[node] for node in {place.node for place in places} - {0}]
+    nodes = [str(place.node * place.is_placed) for place in places]
+    command = ["env", "-C", DIRECTORIES[game.file_system], PYTHON, "-S", "/tmp/order/referee.py", game.channel, *nodes]
+    with start(home, *command, user="om") as referee:
+
+        def order(words: str) -> list:
+            answer = ask(referee, words)
+            assert answer, home.path_of("/tmp/stderr-om").read_text()
+            return json.loads(answer)
+
+        pids: list[int] = []
+        for seed, name in enumerate([None, *game.delays]):
+            if pids != (pids := order("start")):
+                _move(home, pids, places)
+            delay = DELAYS.get(name)
+            with contextlib.nullcontext() if delay is None else delaying(delay, home, hosts):
+                found = order(f"play {seed} busy" if delay is not None and delay.is_busy else f"play {seed}")
+            wrong += [(look, name or "no delay", seen) for look, seen in found]
+        players = [] if game.channel == "exit" else zip(pids, places, strict=True)
+        return Outcome(wrong, [_explain(home, pid) for pid, place in players if not _is_at(home, pid, place)])
+
+
+def _move(home: Node, pids: list[int], places: tuple[Place, Place]) -> None:
+    for pid, place in zip(pids, places, strict=True):
+        if place.is_placed:
+            assert is_placed(home, pid), _explain(home, pid)
+        elif place.node:
+            clusters.ask(home, "migrate", pid=pid, to=place.node)
+
+
+def _is_at(home: Node, pid: int, place: Place) -> bool:
+    where = home.path_of(f"/run/openmosix/hpc/pid/{pid}/where")
+    return is_placed(home, pid) or int(where.read_text()) == place.node
+
+
+def _explain(home: Node, pid: int) -> str:
+    return home.run(["mosctl", "explain", str(pid)]).stdout

@@ -1,0 +1,48 @@
+"""A process that learns of another's action, through any channel, also sees all that the other did before."""
+
+import os
+import shutil
+
+import pytest
+
+from tests.e2e.conftest import FIRST_POINTS_ONLY
+from tests.e2e.order.program.looks import OUTPUT
+from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play
+from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.disks import cover_tmp
+from tests.support.placed_lab import PATIENT, wait_until_placing
+from tests.support.tiers import slow
+
+SEED = int(os.environ.get("OPENMOSIX_ORDER_SEED", "1"))
+FIXED_GAMES = [
+    Game("semaphore", "home and moved", "ext4", ("guest shim's threads",)),  # a grant overtakes an offset
+    Game("lock file", "home and placed", "ext4", ("invalidations",)),  # a reply overtakes the expiry of a name
+    Game("pipe", "moved to two hosts", "tmpfs", ("file server",)),  # a job renames what the other has just renamed
+]
+KNOWN_DIFFERENCES = {
+    *((channel, OUTPUT) for channel in ("pipe", "FIFO", "unix socket", "TCP socket")),
+    ("flag file", "inherited offset"),
+}
+"""The cells under "Order" in docs/differences.md.  They are races, so they are not always wrong."""
+
+
+@pytest.fixture(scope="module")
+def lab(run_label):
+    with own_cluster(3, f"{run_label}-order", start_daemon=False, real_time=True) as cluster:
+        home = cluster.nodes[1]
+        for node in cluster.nodes.values():
+            configure(node, f'{PATIENT}[balancing]\npolicy = "none"\n{FIRST_POINTS_ONLY}')
+        cover_tmp(home, "ext4")
+        shutil.copytree(PROGRAM, home.path_of("/tmp/order"))
+        start_daemons(*cluster.nodes.values())
+        wait_for_map(cluster)
+        wait_until_placing(home)
+        yield cluster
+
+
+@pytest.mark.parametrize("game", [*FIXED_GAMES, *drawn_games(SEED, delays=1), *map(slow, all_games())], ids=str)
+def test_the_next_player_sees_the_last_change(lab, game):
+    outcome = play(lab, game)
+    assert [wrong for wrong in outcome.wrong if (game.channel, wrong[0]) not in KNOWN_DIFFERENCES] == []
+    away = sum(bool(place.node) for place in PAIRS[game.pair])
+    assert len(outcome.recalls) == (away if game.channel == "Value" else 0), outcome.recalls
