@@ -35,10 +35,10 @@ from migrated.core.syscall_rules import (
 )
 from migrated.core.syscall_table import (
     ANYWHERE,
+    KEEP_LOCAL_GUEST,
     LOCAL_OPTION,
     LOOKUPS,
     MAY_CONFINE,
-    NEW_NAMESPACE,
     RECALL,
     STATS_OPTION,
     TABLE,
@@ -181,7 +181,8 @@ def _at_home(rule: Rule) -> Rule:
     if isinstance(rule, ByArgument):
         cases = {values: _at_home(case) for values, case in rule.cases.items()}
         return dataclasses.replace(rule, cases=cases, otherwise=_at_home(rule.otherwise))
-    return ANYWHERE if isinstance(rule, Recall) and rule.cause in _NO_CAUSE_AT_HOME and rule != NEW_NAMESPACE else rule
+    works_at_home = isinstance(rule, Recall) and rule.cause in _NO_CAUSE_AT_HOME
+    return ANYWHERE if works_at_home and rule not in KEEP_LOCAL_GUEST else rule
 
 
 def _intercept_own_code() -> _Code:

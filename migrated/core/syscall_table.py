@@ -116,14 +116,24 @@ _UNSHARE: Final = _if_any(
 )
 AFTER_VFORK: Final = Recall(Cause.PRECAUTION, "call {call} between vfork and execve")
 """Such a child could not be repeated at home.  The guest shim lets the call of any other process run."""
-_CLONE_VFORK, _CLONE_SHARING = 0x4000, 0xE00  # CLONE_FS, CLONE_FILES, CLONE_SIGHAND
+_CLONE_VM, _CLONE_VFORK, _CLONE_PARENT, _CLONE_THREAD = 0x100, 0x4000, 0x8000, 0x10000
+_CLONE_TABLES = 0xE00  # CLONE_FS, CLONE_FILES, CLONE_SIGHAND
+_A_FORK, _A_VFORK, _A_THREAD = 0, _CLONE_VM | _CLONE_VFORK, _CLONE_VM | _CLONE_TABLES | _CLONE_THREAD
 _SHARING_VFORK: Final = Recall(Cause.PRECAUTION, "share more than memory with a child of vfork")
-_CLONE: Final = _if_any(
+_SHARING_TASK: Final = Recall(Cause.SYSTEM_CALL, "start a task that is neither a thread nor a separate process")
+"""No move carries such a task, and it lives until the program ends it.  The leak check of a sanitizer starts one."""
+_TASK: Final = ByArgument(
     0,
-    _CLONE_NEW_ANY,
-    NEW_NAMESPACE,
-    _if_any(0, _CLONE_VFORK, _if_any(0, _CLONE_SHARING, _SHARING_VFORK, ANYWHERE), ANYWHERE),
+    {
+        (_A_FORK, _A_VFORK, _A_THREAD): ANYWHERE,
+        tuple(_A_VFORK | tables for tables in range(0x200, _CLONE_TABLES + 1, 0x200)): _SHARING_VFORK,
+    },
+    _SHARING_TASK,
+    mask=_A_VFORK | _A_THREAD | _CLONE_PARENT,
 )
+_CLONE: Final = _if_any(0, _CLONE_NEW_ANY, NEW_NAMESPACE, _TASK)
+KEEP_LOCAL_GUEST: Final = (NEW_NAMESPACE, _SHARING_TASK)
+"""These calls work in a local guest, which could then not be restored in place.  There they cause a precaution."""
 _CLONE3: Final = Recall(Cause.PRECAUTION)
 """Its flags are in memory, which a filter cannot read.  The guest shim reads them, and applies the rule of clone(2)."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")

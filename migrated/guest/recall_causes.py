@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
-from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED, NEW_NAMESPACE
+from migrated.core.syscall_table import AFTER_VFORK, KEEP_LOCAL_GUEST, LESS_PERMITTED
 from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request, with_file
 from migrated.guest.shared_mappings import new_mapping
@@ -41,7 +41,7 @@ def precaution_at_home(recall: Recall) -> Recall | None:
     """For a call that works in a local guest, the precaution against a state that would keep it one; else None."""
     if recall.cause is Cause.SYSTEM_V:
         return Recall(Cause.PRECAUTION, "use a System V object")
-    if recall == NEW_NAMESPACE:
+    if recall in KEEP_LOCAL_GUEST:
         return Recall(Cause.PRECAUTION, recall.action)
     return recall if recall.cause in PRECAUTIONS else None
 
