@@ -7,7 +7,7 @@ import os
 import stat
 from typing import Final
 
-from migrated.jail.served_paths import OF_AN_ANCESTOR, SERVED, TO_A_DISK, is_fetched
+from migrated.jail.served_paths import OF_AN_ANCESTOR, SERVED, TO_A_DEVICE, is_fetched
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
 _BYTES_MAX: Final = 4 << 20
@@ -27,7 +27,7 @@ def answer_about_path(wanted: RecallWanted, pid: int) -> RecallDeclined | None:
     try:
         if not is_fetched(path):
             mode = os.lstat(here).st_mode
-            if not (TO_A_DISK.fullmatch(path) and mode & stat.S_IXOTH):  # sysfs has no executable files
+            if not (TO_A_DEVICE.fullmatch(path) and mode & stat.S_IXOTH):  # sysfs has no executable files
                 return None
             return RecallDeclined(wanted, 0, mode, os.fsencode(os.readlink(here)) if wanted.is_read else b"")
         status = os.stat(here)

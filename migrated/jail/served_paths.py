@@ -45,7 +45,7 @@ _TABLE: Final = {
     "/sys": {
         _NODE: "devices/system devices/cpu devices/cpu_atom devices/cpu_core kernel/mm",
         _NO_POLICY: "fs/selinux",
-        _READ_AT_HOME: "fs/cgroup",
+        _READ_AT_HOME: "fs/cgroup devices/virtual/dmi",
     },
 }
 """Directory -> the reason why a guest may use them -> paths in it.  Each includes all that is below it."""
@@ -63,8 +63,8 @@ ANCESTORS: Final = ("/proc/parent", "/proc/leader")
 """The stand-ins that cover the directories of a guest's parent and session leader, which in a jail are placeholders."""
 OF_AN_ANCESTOR: Final = re.compile(r"/proc/(parent|leader|\d+)/(comm|cmdline|stat|status)")
 """The files there that are fetched from home if they are the user's.  Programs read them to identify their shell."""
-TO_A_DISK: Final = re.compile(r"/sys/block(/[^/]+)?|/sys/devices/.+")
-"""Home also answers for the directories and links there.  Readers of /proc/diskstats tell disks from partitions so."""
+TO_A_DEVICE: Final = re.compile(r"/sys/block(/[^/]+)?|/sys/class(/[^/]+){0,2}|/sys/devices/.+")
+"""Home also answers for the directories and links there, so that a look for a device that home lacks is no recall."""
 _OF_A_PROCESS: Final = re.compile(r"/proc/(\d+)(/task/\d+)?(?=/|$)")
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from migrated.guest.covers.recall_mount import Enter, RecallMount, is_own_thread
 from migrated.jail.process_files import cover_process_files
-from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, STAND_INS, TO_A_DISK, is_fetched, needs_home
+from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, STAND_INS, TO_A_DEVICE, is_fetched, needs_home
 from migrated.mfs.protocol import fuse_structs
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
 from migrated.mfs.protocol.fuse_wire import pack_attr_out
@@ -80,7 +80,7 @@ class HomePaths(RecallMount):
             self._reply(head.unique)
         elif head.opcode == Opcode.ACCESS and not flags & ~(mode & ~os.W_OK if is_fetched(_at_home(path)) else 0):
             self._reply(head.unique)
-        elif head.opcode == Opcode.READLINK and TO_A_DISK.fullmatch(str(path)):
+        elif head.opcode == Opcode.READLINK and TO_A_DEVICE.fullmatch(str(path)):
             self._ask(head, path, lambda _, target: self._reply(head.unique, target), is_read=True)
         elif head.opcode == Opcode.READLINK and path.name in PROCESS_FILES and not is_own_thread(head.pid):
             self._loop.call_soon_threadsafe(self._follow_link, head, path)

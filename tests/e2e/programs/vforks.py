@@ -32,7 +32,7 @@ def file_actions() -> str:
 
 def failure() -> str:
     """The child reports its error through the memory that it shares with its parent."""
-    actions = [(os.POSIX_SPAWN_OPEN, 0, "/sys/class/missing", os.O_RDONLY, 0)]
+    actions = [(os.POSIX_SPAWN_OPEN, 0, f"{AT_HOME}/missing", os.O_RDONLY, 0)]
     try:
         return str(os.posix_spawn("/bin/true", ["true"], {}, file_actions=actions))
     except OSError as error:
