@@ -10,6 +10,7 @@ from migrated.criu.syscall_overrides import restricted_ids
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.interface import TreeJail
+from migrated.linux.clock import now
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import ProcessVanished, children_or_empty, descendants, read_comm
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
@@ -30,6 +31,8 @@ from omprotocol.timeouts import scaled
 FREEZE_TIMEOUT_S = scaled(10.0)
 _TRIES, _PAUSE_S, _POLL_S = 100, 0.01, 0.001
 _SETTLE_TRIES, _CAPTURE_TRIES, _VFORK_TRIES = 20, 5, 5
+_BUSY_VFORK_TRIES = 25
+"""A child of vfork that does not wait is given so many tries to reach its execve, and so to keep its PID."""
 
 
 async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wait], str]:
@@ -91,16 +94,19 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_o
             raise Stays(confined)
         # Check before freezing too, since the obstacle may last long.
         why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
-        undoes = why == Why.CHILD_IN_VFORK() and calls.recalls.is_asking and attempt % _VFORK_TRIES == _VFORK_TRIES - 1
+        is_lasting_vfork = why == Why.CHILD_IN_VFORK() and attempt % _VFORK_TRIES == _VFORK_TRIES - 1
+        undoes = is_lasting_vfork and calls.recalls.is_recalled
         if undoes or not why:
             waits = read_waits(jail.pids())
             await freeze_jail(jail, calls)
             waits = write_time_left(waits)
             if undoes:
-                await _undo_vforks(jail, body, calls, waits)
+                await _undo_vforks(jail, body, calls, waits, only_waiting=attempt < _BUSY_VFORK_TRIES)
+                left = jail.pids()
+                waits = [wait for wait in waits if wait.pid in left]
             why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
             may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
-            if not why and not (may_wait and (may_compare_files(jail.pids()) or is_in_handler(jail.pids()))):
+            if not why and not (may_wait and _has_better_moment(jail.pids(), calls)):
                 if finish_transfers(sorted(jail.pids(), key=lambda pid: pid != body), jail):
                     await freeze_jail(jail, calls)
                 return waits
@@ -109,10 +115,14 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_o
     raise Stays(why)
 
 
-async def _undo_vforks(jail: TreeJail, body: int, calls: GuestCalls, waits: list[Wait]) -> None:
+def _has_better_moment(tree_pids: list[int], calls: GuestCalls) -> bool:
+    return (not calls.recalls.is_asking_in_mount and may_compare_files(tree_pids)) or is_in_handler(tree_pids)
+
+
+async def _undo_vforks(jail: TreeJail, body: int, calls: GuestCalls, waits: list[Wait], *, only_waiting: bool) -> None:
     """The tree is frozen before and after this, unless it raises."""
     try:
-        undo_vforks(sorted(jail.pids(), key=lambda pid: pid != body), jail)
+        undo_vforks(sorted(jail.pids(), key=lambda pid: pid != body), jail, waits, only_waiting=only_waiting)
     except BaseException:
         thaw_and_resume(jail.pids(), jail, waits)
         raise
@@ -139,12 +149,14 @@ def _why_not_now(tree_pids: list[int], body: int, *, with_orphans: bool) -> str:
 
 async def freeze_jail(jail: TreeJail, calls: GuestCalls) -> None:
     """Freeze the tree, whatever it is doing.  Raises TimeoutError, and it is then thawed."""
+    began = now()
     jail.hold()
     try:
-        async with asyncio.timeout(FREEZE_TIMEOUT_S):
-            while not jail.is_frozen:
-                calls.recalls.restart(for_a_move=True)
-                await asyncio.sleep(_POLL_S)
+        while not jail.is_frozen:
+            if now() > began + FREEZE_TIMEOUT_S:
+                raise TimeoutError("one of its threads is blocked in the kernel, and does not come to a standstill")
+            calls.recalls.hasten_freeze(now() - began)
+            await asyncio.sleep(_POLL_S)
     except BaseException:
         jail.thaw()
         raise

@@ -4,6 +4,10 @@ Home either declines or moves the process.  A thread in a held call cannot be fr
 it, `restart` ends the call with ERESTARTNOINTR.  The thread freezes before its next instruction and repeats the call
 wherever it resumes; no signal handler can turn that into EINTR.  FUSE cannot return this errno, so a call into a
 RecallMount ends with EINTR, and is restarted like the other calls in INTERRUPTED_BY_STOPS.
+
+A held call must not hold up anything else, however long home takes.  Its thread handles no signal.  In a mount it also
+has locks of the kernel, for which the threads of other placed jobs and of the shim may wait, and no such job can move
+meanwhile.  So `repeat_held` has each call start over every few seconds, and at once when a move is delayed.
 """
 
 from __future__ import annotations
@@ -13,10 +17,10 @@ import contextlib
 import errno
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -35,12 +39,28 @@ from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import orphans_among
 from migrated.probe.status import foreign_tracer
+from migrated.ptrace.repeated_call import repeat_call
 from migrated.survey.entered_sandboxes import EnteredSandboxes, begins_sandbox
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
 _LONG_FREEZE_S: Final = 0.25
 _REPORT_COUNTS_S: Final = 5.0
+_DELAYED_MOVE_S: Final = 0.02
+
+
+class _Held(NamedTuple):
+    """The call of the thread `tid` of this machine.  `end` ends it with an errno, or lets it run if given 0."""
+
+    tid: int
+    end: Callable[[int], None]
+    is_in_mount: bool = False
+    is_traced: bool = False
+    """Its tracer holds it, and not in a system call."""
+
+    def interrupt(self) -> None:
+        """End it so that it can be restarted."""
+        self.end(errno.EINTR if self.is_in_mount else ERESTARTNOINTR)
 
 
 class GuestRecalls:
@@ -59,14 +79,15 @@ class GuestRecalls:
         self._has_remote_files = False
         self.takes_precautions = False
         """Whether a local guest does.  After one has failed, each further call would wait for home in vain."""
+        self.is_wanted_home = False
+        """Whether home's last order to stop the tree was for a recall."""
         self._home_revision = 0
-        self._freezing_since = self._freezing_at = 0.0
         self._reported_at = -math.inf
-        self._held: dict[RecallWanted, Callable[[int], None]] = {}
-        """For each held call, a function that ends it with an errno, or lets it run if given 0."""
-        self._in_mounts: set[RecallWanted] = set()
-        """Those of `_held` that wait in a RecallMount."""
-        self._asked: set[RecallWanted] = set()
+        self._held: dict[RecallWanted, _Held] = {}
+        self.neighbours: Callable[[], Iterable[GuestRecalls]] = tuple
+        """Lists the recalls of the other jobs that use the same mounts."""
+        self._asked: dict[RecallWanted, bool] = {}
+        """The requests that home has not answered, each with whether its call was in a mount."""
         self._declined: dict[RecallWanted, int] = {}
         """Answers that came while their calls were being restarted."""
         self._orphans: set[int] | None = set()
@@ -83,6 +104,16 @@ class GuestRecalls:
     def is_asking(self) -> bool:
         """Whether a thread waits for home's decision."""
         return bool(self._asked)
+
+    @property
+    def is_recalled(self) -> bool:
+        """Whether the tree has to come home, for one of its calls or for a reason of home's."""
+        return self.is_asking or self.is_wanted_home
+
+    @property
+    def is_asking_in_mount(self) -> bool:
+        """Whether such a thread has entered a mount.  Whenever the tree runs, it is back in that call at once."""
+        return any(self._asked.values())
 
     @property
     def should_stay_frozen(self) -> bool:
@@ -102,8 +133,9 @@ class GuestRecalls:
     def end(self) -> None:
         """Stop checking calls: the seccomp listener has been closed."""
         self._listener = -1
-        for wanted in self._in_mounts & self._held.keys():  # not even SIGKILL ends their wait
-            self._held[wanted](errno.EINTR)
+        for held in self._held.values():
+            if held.is_in_mount:  # not even SIGKILL ends its wait
+                held.interrupt()
         self._held.clear()
         self._threads.shutdown(wait=False)
 
@@ -140,11 +172,11 @@ class GuestRecalls:
         else:
             name = with_file(name, call) if lock or cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
             wanted = msgspec.structs.replace(recall_request(call.tid, cause, name), lock=lock)
-            self._hold(self._about(path, wanted), partial(self._end_call, call))
+            self._hold(self._about(path, wanted), _Held(call.tid, partial(self._end_call, call)))
 
     def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
         """Ask home about a thread that its tracer holds.  See `on_host.AskHome`.  Raises ProcessGone."""
-        self._hold(recall_request(tid, cause, name), end)
+        self._hold(recall_request(tid, cause, name), _Held(tid, end, is_traced=True))
 
     def check_orphans(self, body: int) -> None:
         """Called every few seconds: ask for a recall, once, if an orphan has lived since the last time.
@@ -177,16 +209,17 @@ class GuestRecalls:
             return
         if isinstance(end, PathQuestion):
             wanted = self._about(path, wanted, is_read=end.is_read)
-        self._hold(wanted, end, is_in_mount=True)
+        self._hold(wanted, _Held(tid, end, is_in_mount=True))
 
     def declined(self, message: RecallDeclined) -> None:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
         wanted = message.wanted
-        self._asked.discard(wanted)
+        self._asked.pop(wanted, None)
         self.takes_precautions &= wanted.cause not in PRECAUTIONS
         if wanted.cause is Cause.PROGRAM_32_BIT:
             self._staying_32_bit.add((wanted.pid, wanted.name))
-        if isinstance(end := self._held.pop(wanted, None), PathQuestion) and message.mode:
+        end = self._held.pop(wanted).end if wanted in self._held else None
+        if isinstance(end, PathQuestion) and message.mode:
             end.answer(message.mode, message.content)
         elif end is not None:
             end(message.error)
@@ -199,17 +232,34 @@ class GuestRecalls:
         `for_a_move`: the freeze is certain to complete, and the code that thaws will restart the calls in
         INTERRUPTED_BY_STOPS.
         """
-        if for_a_move and self._home_revision:
-            self._report_long_freeze()
-        for wanted in list(self._held):
-            if wanted not in self._in_mounts:
-                self._held.pop(wanted)(ERESTARTNOINTR)
-            elif for_a_move:
-                self._held.pop(wanted)(errno.EINTR)
+        for wanted, held in list(self._held.items()):
+            if for_a_move or not held.is_in_mount:
+                self._held.pop(wanted).interrupt()
+
+    def hasten_freeze(self, lasted_s: float) -> None:
+        """Call this every few milliseconds while the freeze for a move is pending: it ends what that waits for."""
+        self.restart(for_a_move=True)
+        self.unblock_mounts(lasted_s)
+        if self._home_revision and lasted_s > _LONG_FREEZE_S and now() > self._reported_at + _LONG_FREEZE_S:
+            self._reported_at = now()
+            self._post(FreezePending())  # home may be what the freeze waits for
+
+    def unblock_mounts(self, waited_s: float) -> None:
+        """Call this while a move waits for a thread of the tree or of the shim, which may be behind a held call."""
+        if waited_s > _DELAYED_MOVE_S:
+            for one in (self, *self.neighbours()):
+                one.repeat_held(only_in_mounts=True)
+
+    def repeat_held(self, *, only_in_mounts: bool = False) -> None:
+        """Have the held calls of the running tree start over.  They are held again, and home is not asked twice."""
+        for wanted, held in list(self._held.items()):
+            is_chosen = held.is_in_mount or not (only_in_mounts or held.is_traced)
+            if is_chosen and repeat_call(held.tid, held.interrupt):
+                del self._held[wanted]
 
     def before_kill(self, freeze: Callable[[], None]) -> None:
         """Let go of the threads that are held in a mount, which not even SIGKILL would end.  They run no further."""
-        if any(wanted in self._in_mounts for wanted in self._held):
+        if any(held.is_in_mount for held in self._held.values()):
             freeze()
             self.restart(for_a_move=True)
 
@@ -220,15 +270,6 @@ class GuestRecalls:
         if self._home_revision < PATHS_REVISION:
             return wanted
         return msgspec.structs.replace(wanted, path=os.fsencode(path), is_read=is_read)
-
-    def _report_long_freeze(self) -> None:
-        """Called every few milliseconds while a freeze is pending.  Home may be what the freeze waits for."""
-        previous, self._freezing_at = self._freezing_at, now()
-        if self._freezing_at > previous + _LONG_FREEZE_S / 2:
-            self._freezing_since = self._freezing_at
-        elif self._freezing_at > self._freezing_since + _LONG_FREEZE_S:
-            self._freezing_since = self._reported_at = self._freezing_at
-            self._post(FreezePending())
 
     def _examine(self, listener: int, call: InterceptedCall, loop: asyncio.AbstractEventLoop) -> None:
         """In a thread, since it may wait for home.  Nearly every call may run, and then the loop is not woken."""
@@ -246,7 +287,7 @@ class GuestRecalls:
             if wanted is None or self._listener < 0:
                 answer(listener, call, None)
             else:
-                self._hold(wanted, partial(self._end_call, call))
+                self._hold(wanted, _Held(call.tid, partial(self._end_call, call)))
         finally:
             os.close(listener)
             self._examined.discard(call.id)
@@ -257,21 +298,18 @@ class GuestRecalls:
                 self.sandboxes.note(call)
         answer(self._listener, call, error or None)
 
-    def _hold(self, wanted: RecallWanted, end: Callable[[int], None], *, is_in_mount: bool = False) -> None:
+    def _hold(self, wanted: RecallWanted, held: _Held) -> None:
         if wanted.cause in NEWER_CAUSES and not self._home_revision:
             wanted = msgspec.structs.replace(wanted, cause=Cause.SYSTEM_V)
         if (wanted.pid, wanted.name) in self._staying_32_bit and wanted.cause is Cause.PROGRAM_32_BIT:
-            end(0)
+            held.end(0)
             return
         if wanted in self._declined:
-            end(self._declined.pop(wanted))
+            held.end(self._declined.pop(wanted))
             return
-        self._in_mounts &= self._held.keys()
-        self._held[wanted] = end
-        if is_in_mount:
-            self._in_mounts.add(wanted)
+        self._held[wanted] = held
         if wanted not in self._asked:
-            self._asked.add(wanted)
+            self._asked[wanted] = held.is_in_mount
             self._post(wanted)
 
 

@@ -157,6 +157,7 @@ class GuestSupervisor:
         if self._guest.root.lost(self._guest.body):
             _log.error("guest.files_lost", extra={"pid": self._spec.pid, "home": self._spec.home})
             return False
+        self._guest.recalls.repeat_held()
         if self._link.is_connected:
             self._tell_jail(ReportLastId())
             self._guest.recalls.check_orphans(self._guest.body)
@@ -218,6 +219,7 @@ class GuestSupervisor:
                     self._sleep_watch.cancel()
                 self._sleep_watch = asyncio.create_task(self._report_sleep(within_s), name="sleep watch")
             case Capture(is_for_point=is_for_point):
+                self._guest.recalls.is_wanted_home = message.is_for_recall
                 await self._departures.capture(is_for_point=is_for_point)
             case WantPages() if self._departures.is_captured:
                 await self._departures.send_pages(message)

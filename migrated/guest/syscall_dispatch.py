@@ -29,6 +29,7 @@ from migrated.guest.state import GuestState
 from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.interface import TreeJail
 from migrated.jail.served_paths import ancestors_of, with_ancestor
+from migrated.linux.clock import now
 from migrated.linux.procfs import stat_path
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
 from migrated.processors.on_host import PTRACE
@@ -102,9 +103,12 @@ class GuestCalls:
         """
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
-        async with asyncio.timeout(_SETTLE_S):
-            while self._is_busy():
-                await asyncio.sleep(_POLL_S)
+        began = now()
+        while self._is_busy():
+            if now() > began + _SETTLE_S:
+                raise TimeoutError("one of its system calls is still being answered")
+            self.recalls.unblock_mounts(now() - began)
+            await asyncio.sleep(_POLL_S)
 
     def _is_busy(self) -> bool:
         emulators = (one for kind in self._guest.kinds for one in kind.emulators)

@@ -147,6 +147,8 @@ async def migrate_back(
             receiving = receive_memory(session, dispatcher, planned.restore, memory)
             streamed_bytes = await home.request.cancellation.during(receiving)
             home.points.void(WhyLost.VOID_MOVE())
+            if is_failing(home.run_dir, f"home-return-{home.pid}"):
+                raise MosixError("fault-point", "a fault point is set")
             await planned.commit()
         await home.at("home-finished")
     except BaseException as failure:
@@ -175,7 +177,8 @@ async def capture(
     Input must be paused.  Raises MosixError, OSError, TimeoutError.
     """
     await home.before_freeze(session, is_dumped=False)
-    session.link.post(Capture(is_for_point=attachments is None))
+    is_for_point = attachments is None
+    session.link.post(Capture(is_for_point, is_for_recall=home.is_recalled and not is_for_point))
     checked_bytes = session.link.bytes_received
     while not isinstance(answer := await dispatcher.next_answer(CAPTURE_TIMEOUT_S), Captured):
         if isinstance(answer, AttachmentData) and attachments is not None:

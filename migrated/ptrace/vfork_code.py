@@ -28,6 +28,7 @@ _FXSAVE_BYTES, _FXSAVE_ALIGNMENT = 512, 16
 _TEST_RESULT, _IF_ZERO, _IF_NEGATIVE = bytes.fromhex("4885c0"), b"\x0f\x84", b"\x0f\x88"
 _KEEP_RESULT: Final = bytes.fromhex("488d642480 50")  # lea rsp, [rsp-128]; push rax
 _TAKE_RESULT: Final = b"\x58"  # pop rax
+_TAKE_FLAGS: Final = b"\x9d"  # popfq
 _FXRSTOR: Final = bytes.fromhex("480fae08")  # fxrstor64 [rax]
 _JUMP_TO_WORD: Final = bytes.fromhex("ff2500000000")  # jmp [rip]
 _FAILURE: Final = b"openMosix: a new process could not get its files or settings back after a move, and exits.\n"
@@ -51,8 +52,12 @@ def assemble(
 ) -> bytes:
     """The code for `address`, where the parent enters it.  Its length does not depend on any address or register.
 
-    `parent`: as it returns from its vfork.  `vector_registers`: the child's, from `Tracee.xstate`.  `calls`: what the
-    new child does first.  `lent`: the descriptors that the parent has only for the child to inherit.
+    `parent`: as it returns from its vfork.  `calls`: what the new child does first.  `lent`: the descriptors that the
+    parent has only for the child to inherit.
+
+    The parent enters with the child's vector registers, which a move converts for the next processor and the new child
+    inherits.  Its own are `vector_registers`, from `Tracee.xstate`.  It gets back those of x87 and SSE: the ABI
+    preserves no wider ones across a call.
     """
     code = _Code(address)
     to_start = code.forward(JUMP)
@@ -67,6 +72,8 @@ def assemble(
     code.text += _KEEP_RESULT
     for fd in lent:
         code.call((Call.CLOSE, fd))
+    code.load("rax", code.data(vector_registers[:_FXSAVE_BYTES], _FXSAVE_ALIGNMENT))
+    code.text += _FXRSTOR
     code.set_mask(parent.mask)
     code.text += _TAKE_RESULT
     code.resume(parent.registers, _REGISTERS[1:])
@@ -77,9 +84,9 @@ def assemble(
         code.call(call)
         code.text += _TEST_RESULT
         code.text += relative(_IF_NEGATIVE, code.here, failure)
-    code.load("rax", code.data(vector_registers[:_FXSAVE_BYTES], _FXSAVE_ALIGNMENT))
-    code.text += _FXRSTOR
     code.set_mask(child.mask)
+    code.load("rax", child.registers.eflags)
+    code.text += _KEEP_RESULT + _TAKE_FLAGS
     code.resume(child.registers, _REGISTERS)
     return bytes(code.text)
 

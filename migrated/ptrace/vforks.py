@@ -21,16 +21,28 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
-from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Call, Registers
+from migrated.core.x86 import (
+    ALL_SIGNALS,
+    ERESTART_RESTARTBLOCK,
+    ERESTARTNOHAND,
+    ERESTARTNOINTR,
+    ERESTARTSYS,
+    WORD,
+    Call,
+    Registers,
+)
+from migrated.linux.cpuid import this_processor
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import vforking_threads
 from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
 from migrated.probe.thread_activity import until_asleep
+from migrated.probe.timed_waits import RESTARTED, Wait
 from migrated.ptrace.scratch import receive_descriptor, scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_thread, seize_tree
 from migrated.ptrace.short_transfers import repair_threads
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, InjectedCallFailed, Tracee
+from migrated.ptrace.vdso import vdso_ranges
 from migrated.ptrace.vfork_child import CannotRepeat, calls_to_repeat
 from migrated.ptrace.vfork_code import Continuation, assemble
 
@@ -38,6 +50,7 @@ _CLONE_VFORK, _CLONE_PIDFD = 0x4000, 0x1000
 _REPEATABLE_FLAGS: Final = _CLONE_VFORK | _CLONE_PIDFD | 0x1_0010_01FF
 """Also CLONE_CLEAR_SIGHAND, CLONE_PARENT_SETTID, CLONE_VM and the exit signal."""
 _RESTARTS: Final = frozenset(WORD + 1 - error for error in (ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND))
+_WITH_BLOCK: Final = WORD + 1 - ERESTART_RESTARTBLOCK
 _MAP_NORESERVE: Final = 0x4000
 """Keeps the new pages from merging with other injected code, which is found by its size."""
 _SIGCHLD: Final = 1 << signal.SIGCHLD - 1
@@ -50,10 +63,11 @@ class _Vfork(NamedTuple):
     pidfd_at: int
 
 
-def undo_vforks(pids: Sequence[int], freezer: Freezable) -> None:
-    """Undo each vfork of a frozen tree whose child waits in a system call and can be repeated.
+def undo_vforks(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait], *, only_waiting: bool) -> None:
+    """Undo each vfork of a frozen tree whose child can be repeated.  `only_waiting`: and waits in a system call.
 
-    The caller must wait for the tree to freeze again.  Raises ProcessGone, OSError, TimeoutError.
+    `waits`: the timed waits that the freeze has interrupted.  The caller must wait for the tree to freeze again.
+    Raises ProcessGone, OSError, TimeoutError.
     """
     waiting = {tid: child for pid in pids for tid, child in vforking_threads(pid).items()}
     until_asleep(pids)
@@ -62,11 +76,12 @@ def undo_vforks(pids: Sequence[int], freezer: Freezable) -> None:
     held = [tracee for tracees in tree.values() for tracee in tracees]
     try:
         for pid, tracees in tree.items():
-            repair_threads(pid, tracees)
+            repair_threads(pid, tracees, waits)
         for tid, pid in waiting.items():
             for child in tree.get(pid, ()):
                 with contextlib.suppress(CannotRepeat, ProcessGone, ProcessVanished), contextlib.ExitStack() as opened:
-                    _undo(tid, _arguments(calls[tid], child), child, held, opened)
+                    if _is_waiting(child.registers()) or not only_waiting:
+                        _undo(tid, _arguments(calls[tid], child), child, held, opened)
     finally:
         freezer.refreeze()
         release_all(held)
@@ -75,7 +90,7 @@ def undo_vforks(pids: Sequence[int], freezer: Freezable) -> None:
 def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: contextlib.ExitStack) -> None:
     """In `held`, the parent thread `tid` takes the place of its child.  `opened` keeps the child's files open."""
     lent: dict[int, str] = {}
-    resumed = Continuation(_before_call(child), child.mask())
+    resumed = Continuation(_resumed_registers(child), child.mask())
     with _prepared(child):
         calls, vector_registers = calls_to_repeat(tid, child, lent), child.xstate()
         size = len(assemble(0, resumed, resumed, vector_registers, calls, lent))
@@ -94,7 +109,8 @@ def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: co
     parent.wait_stopped()
     with _prepared(parent) as registers:
         returned = Continuation(registers.copy(), parent.saved_mask)
-        parent.write(address, assemble(address, returned, resumed, vector_registers, calls, lent))
+        parent.write(address, assemble(address, returned, resumed, parent.xstate(), calls, lent))
+        parent.set_xstate(vector_registers, this_processor().xsave)
         registers.rip, registers.orig_rax, parent.saved_mask = address, WORD, ALL_SIGNALS
         if vfork.flags & _CLONE_PIDFD:
             parent.call(Call.CLOSE, int.from_bytes(parent.read(vfork.pidfd_at, 4), "little"))
@@ -164,12 +180,22 @@ def _arguments(call: SyscallState, child: Tracee) -> _Vfork:
     return vfork
 
 
-def _before_call(child: Tracee) -> Registers:
-    """The registers with which the child repeats the call that the freeze has interrupted.  Raises CannotRepeat."""
+def _is_waiting(registers: Registers) -> bool:
+    return registers.orig_rax != WORD and registers.rax in _RESTARTS
+
+
+def _resumed_registers(child: Tracee) -> Registers:
+    """The registers with which the child goes on.  It repeats a call that the freeze has interrupted.
+
+    Raises CannotRepeat.  The next node may have another vdso, and only this kernel knows the rest of a timed wait.
+    """
     registers = child.registers()
-    if registers.orig_rax == WORD or registers.rax not in _RESTARTS or not child.is_64_bit:
+    is_in_vdso = any(start <= registers.rip < end for start, end in vdso_ranges(child.tid))
+    needs_kernel = registers.orig_rax != WORD and (registers.orig_rax == RESTARTED or registers.rax == _WITH_BLOCK)
+    if is_in_vdso or needs_kernel or not child.is_64_bit:
         raise CannotRepeat
-    registers.rip, registers.rax = registers.rip - len(SYSCALL_INSTRUCTION), registers.orig_rax
+    if _is_waiting(registers):
+        registers.rip, registers.rax = registers.rip - len(SYSCALL_INSTRUCTION), registers.orig_rax
     return registers
 
 

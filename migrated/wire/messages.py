@@ -317,9 +317,13 @@ class NextIds(Message, tag="NextIds"):
 
 
 class Capture(Message, tag="Capture"):
-    """From home: stop the tree and send its state, for a restore in place or, if `is_for_point`, a recovery point."""
+    """From home: stop the tree and send its state, for a restore in place or, if `is_for_point`, a recovery point.
+
+    `is_for_recall`: the tree cannot stay, even if none of its calls is held.
+    """
 
     is_for_point: bool = False
+    is_for_recall: bool = False
 
 
 class Captured(Sectioned, tag="Captured"):

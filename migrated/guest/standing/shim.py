@@ -190,6 +190,7 @@ class StandingShim:
             raise BadMessage(f"{type(await self._link.receive(handle)).__name__} out of turn")
 
     def _start(self, job: StandingJob) -> None:
+        job.guest.recalls.neighbours = lambda: [other.guest.recalls for other in self._jobs if other is not job]
         self._jobs[job] = task = asyncio.create_task(job.run(), name="job")
         task.add_done_callback(lambda _: self._jobs.pop(job))
 
