@@ -1,9 +1,8 @@
 """Home's half of a recall: decides whether the process must come home, and has the daemon bring it.
 
 A resource kind may allow the call on the host, as for a file that no other process uses.  Otherwise the process is
-brought home.  So is a process for which input has arrived that cannot be relayed.  If all attempts fail, the job's
-body is killed, as if its host were lost, so that a recovery point may still save it.  But it waits for an id that
-another process at home has.
+brought home.  So is a process for which input has arrived that cannot be relayed.  If a recall that the job cannot do
+without does not arrive in time, its user is told, and it is retried for as long as the job lives.
 See docs/dev/returning-home.md.
 """
 
@@ -23,10 +22,11 @@ from typing import Final
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.processor_history import FaultSite
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.recall import ENDS_JOB, RULES, RUNS_AWAY, Cause
 from migrated.core.refusals import listed
-from migrated.home.recovery.notices import announce_failed_recall, announce_taken_id
+from migrated.home.recovery.notices import announce_end_on_host, announce_failed_recall, announce_taken_id
 from migrated.home.state import HomeState
 from migrated.linux.clock import now
 from migrated.memory.node_memory import free_bytes
@@ -43,19 +43,20 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 REQUEST_TIMEOUT_S = scaled(60.0)
 RETRY_TIMEOUT_S = scaled(20.0)
-"""How long a recall is retried before it is given up."""
+"""How long a recall is retried before it counts as failed."""
 OPTIONAL_RETRY_TIMEOUT_S = scaled(2.0)
 _CALL_PAUSE_S: Final = 1.0
 _INPUT_PAUSE_S: Final = 0.5
 _SILENT_PAUSES: Final = 3
+_PAUSE_SHARE, _LONGEST_PAUSE_S = 0.1, 60.0
+"""The pause before the next attempt of a failed recall is this share of the time that it has lasted."""
 _CALL_OUTAGES: Final = frozenset(
     {"no-daemon", "bad-answer", "timeout", "waiting", "no-processor", "busy", "journal", "link-lost"}
 )
 _INPUT_OUTAGES: Final = frozenset({"no-daemon", "busy", "waiting"})
 _NAME_CHARACTERS: Final = 200
 _ADDRESS: Final = re.compile("0x[0-9a-f]{1,16}")
-_OUTCOMES: Final = {ENDS_JOB: "the job is ended on its host", RUNS_AWAY: "it goes on where it is"}
-_RECEIVING: Final = "receive a descriptor from a process at home"
+_OUTCOMES: Final = {ENDS_JOB: "the job waits", RUNS_AWAY: "it goes on where it is"}
 _ENDED: Final = "the process that was moved has ended"
 
 
@@ -94,6 +95,7 @@ class HomeRecalls:
         self._home = home
         self._moving = moving
         self._failed_at = -_CALL_PAUSE_S
+        self._receiving = RecallWanted(Cause.SYSTEM_CALL, home.pid, name="receive a descriptor from a process at home")
         self.is_under_way = False
         self.last_wanted: RecallWanted | None = None
         """The last request for which an attempt was made."""
@@ -137,14 +139,15 @@ class HomeRecalls:
         )
         while True:
             await home.recall_needed.wait()
-            if not await self._can_read_input() and (obstacle := await self._retry(recall, now())):
-                self._input_failed(obstacle)
+            is_settled = await self._can_read_input() or self._receiving in home.failed_recalls
+            if not is_settled and (obstacle := await self._retry(recall, asked_at := now())):
+                self._input_failed(obstacle, asked_at)
 
-    def _input_failed(self, obstacle: str) -> None:
+    def _input_failed(self, obstacle: str, asked_at: float) -> None:
         """Passed descriptors would block their connection for good.  The resource kinds deal with other input."""
         home = self._home
         if home.relays.has_waiting_descriptors and home.session is not None:
-            self._give_up(home.session.link, RecallWanted(Cause.SYSTEM_CALL, home.pid, name=_RECEIVING), obstacle)
+            self._fail(home.session.link, self._receiving, obstacle, asked_at)
         else:
             _log.warning("home.called_in_vain", extra={"pid": home.pid, "why": obstacle})
             home.relays.disable_recall()
@@ -165,8 +168,11 @@ class HomeRecalls:
                 error = await self._recall(link, wanted, asked_at) if needs_recall else 0
             except Exception:  # an exception here would end the shim, and with it the process
                 _log.exception("home.recall_broken", extra={"pid": wanted.pid})
-                error = self._give_up(link, wanted, "an internal error has occurred")
-            if error != ENDS_JOB and wanted.tid and wanted.cause is not Cause.MAPPED and await self._is_current(link):
+                error = self._fail(link, wanted, "an internal error has occurred", asked_at)
+            if error == ENDS_JOB:
+                continue
+            self._home.failed_recalls.pop(wanted, None)
+            if wanted.tid and wanted.cause is not Cause.MAPPED and await self._is_current(link):
                 link.post(RecallDeclined(wanted, error))
 
     async def _is_current(self, link: MessageLink) -> bool:
@@ -197,7 +203,7 @@ class HomeRecalls:
         return history.needs(site)
 
     async def _recall(self, link: MessageLink, wanted: RecallWanted, asked_at: float) -> int:
-        """Bring the process home.  Returns 0, or what `_give_up` does."""
+        """Bring the process home.  Returns 0, or what `_fail` does."""
         rule, why = RULES[wanted.cause], _text_of(wanted)
         retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
 
@@ -213,12 +219,12 @@ class HomeRecalls:
         recall = _Recall(
             attempt=attempt,
             is_over=is_over,
-            retry_s=retry_s if rule.is_retried else 0.0,
+            retry_s=retry_s if rule.is_retried and not self._home.failed_recalls else 0.0,
             pause_s=_CALL_PAUSE_S,
             outages=frozenset() if wanted.cause is Cause.ORPHANS else _CALL_OUTAGES,  # its parent waits
         )
         obstacle = await self._retry(recall, now() if rule.error == ENDS_JOB else asked_at)
-        return self._give_up(link, wanted, obstacle) if obstacle else 0
+        return self._fail(link, wanted, obstacle, asked_at) if obstacle else 0
 
     async def _wait_for_taken_id(self, why: str, is_over: Callable[[], Awaitable[bool]]) -> bool:
         """If one of the tree's ids is taken, wait until it is free.  Returns whether the wait was announced.
@@ -243,17 +249,39 @@ class HomeRecalls:
                 own.update(read_threads(pid))
         return sorted(filter(home.id_claim.is_in_use, home.ids_away.unreserved - own))
 
-    def _give_up(self, link: MessageLink, wanted: RecallWanted, obstacle: str) -> int:
-        """Returns the `error` of the recall's rule."""
+    def _fail(self, link: MessageLink, wanted: RecallWanted, obstacle: str, asked_at: float) -> int:
+        """The recall has not arrived in time, or still has not.  Returns the `error` of its rule."""
         home, error, why = self._home, RULES[wanted.cause].error, _text_of(wanted)
-        outcome = _OUTCOMES.get(error) or f"the call fails: {os.strerror(error)}"
-        _log.warning("home.recall_failed", extra={"pid": wanted.pid, "cause": why, "why": obstacle, "outcome": outcome})
+        if wanted not in home.failed_recalls:
+            outcome = _OUTCOMES.get(error) or f"the call fails: {os.strerror(error)}"
+            facts = {"pid": wanted.pid, "cause": why, "why": obstacle, "outcome": outcome}
+            _log.warning("home.recall_failed", extra=facts)
         home.recall_failed(wanted)
         if error == ENDS_JOB:
-            home.is_given_up = True
-            announce_failed_recall(home, why, obstacle)
-            link.close()
+            problem = f"It has to come home because {why}, and cannot: {obstacle.rstrip('.')}."
+            self._try_again_later(link, wanted, problem, asked_at)
         return error
+
+    def _try_again_later(self, link: MessageLink, wanted: RecallWanted, problem: str, asked_at: float) -> None:
+        """Other requests are served meanwhile: a thread that waits for its answer may be what removes the obstacle."""
+        home, is_retry = self._home, wanted in self._home.failed_recalls
+        if is_retry and (why := self._why_no_wait()):  # after the attempt that may have recovered it
+            home.is_given_up = True
+            announce_end_on_host(home, home.failed_recall, why)
+            home.points.void(WhyLost.VOID_MOVE())
+            link.close()
+            return
+        if not home.failed_recalls:
+            announce_failed_recall(home, problem)
+        home.failed_recalls.setdefault(wanted, problem)
+        pause_s = min(max(_PAUSE_SHARE * (now() - asked_at), _CALL_PAUSE_S), _LONGEST_PAUSE_S)
+        asyncio.get_running_loop().call_later(pause_s, home.recalls.put_nowait, (link, wanted, asked_at))
+
+    def _why_no_wait(self) -> str:
+        """Orphans without their root have no way home, and no PID there by which their user could end them."""
+        if self._home.state is State.DEAD:
+            return "only its background processes are left"
+        return "a process of another user waits for it" if self._home.blocks_other_user else ""
 
     async def _attempt(self, link: MessageLink, why: str, wanted: RecallWanted) -> MosixError | None:
         if now() < self._failed_at + _CALL_PAUSE_S:  # for another call

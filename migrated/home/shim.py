@@ -240,6 +240,7 @@ class HomeShim:
             protocol=PROTOCOL,
             waiting=home.is_listed_as_waiting,
             outlook=home.outlook,
+            failed_recall=home.failed_recall,
             locks=home.worker.lock_use,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[session.migration_id for session in home.sessions if session.is_open],

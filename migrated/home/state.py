@@ -188,8 +188,11 @@ class HomeState:
     """Set when input has arrived that cannot be relayed, so that the process must come home to read it."""
     recalls: asyncio.Queue[tuple[MessageLink, RecallWanted, float]] = field(default_factory=asyncio.Queue)
     """Recall requests from guest shims, each with its link and time of arrival."""
+    failed_recalls: dict[RecallWanted, str] = field(default_factory=dict)
+    """The recalls that have not arrived in time, and are still retried.  Each has a sentence for the job's user."""
+    blocks_other_user: bool = False
     is_given_up: bool = False
-    """Whether the link has been closed, which kills the body, because a recall has failed."""
+    """Whether home gives the body up although its host is well.  Closing the link kills the body."""
 
     def __post_init__(self, create_sides: Callable[[HomeState], Iterable[HomeSide]]) -> None:
         self.description = JobDescription(ProcessorHistory([self.spec.profile.processor]))
@@ -221,6 +224,11 @@ class HomeState:
     @property
     def is_recalled(self) -> bool:
         return self.request.is_recall
+
+    @property
+    def failed_recall(self) -> str:
+        """The sentence about the first recall for which the job waits; empty if there is none."""
+        return next(iter(self.failed_recalls.values()), "")
 
     @property
     def can_be_local_guest(self) -> bool:
@@ -374,6 +382,7 @@ class HomeState:
 
     def recall_failed(self, wanted: RecallWanted) -> None:
         """The process could not be brought home, and stays on its host."""
+        self.blocks_other_user = False
         if (judge := self.recall_judges.get(wanted.cause)) is not None:
             judge.recall_failed(wanted)
 

@@ -19,7 +19,7 @@ from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
-from migrated.core.reasons.placing import HOST_LOST, NotPlaced, StaysHome
+from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.recall import Cause
 from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S
 from migrated.home.dispatch import HomeDispatcher
@@ -168,8 +168,7 @@ class JobAtHome:
 
     def _unlist(self) -> None:
         self._site.records.remove(self._held.pid)
-        is_loss = self._phase is not None and self._phase.is_recovering_from_loss
-        self._held.came_home(HOST_LOST if is_loss else NO_REASON)
+        self._held.came_home(NO_REASON if self._phase is None else self._phase.why_recalled)
 
     def _need_deputy(self) -> None:
         if self._supervisor is not None:
@@ -225,6 +224,7 @@ class JobAtHome:
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
             outlook=home.outlook,
+            failed_recall=home.failed_recall,
         )
 
 

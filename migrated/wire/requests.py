@@ -162,7 +162,8 @@ class ShimStatus(msgspec.Struct):
     `node` is 0 before the first commit.  `members`: as in MoveReport.  `member_uses`: the CPU seconds and resident
     bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
     `kept_for_s`: see HomeLease; None from a shim of an earlier release.  `outlook`: if its host were lost.
-    `locks`: None unless it shares semaphores with processes at home.
+    `locks`: None unless it shares semaphores with processes at home.  `failed_recall`: the sentence about a recall
+    for which it waits.
     """
 
     state: str
@@ -184,6 +185,7 @@ class ShimStatus(msgspec.Struct):
     kept_for_s: float | None = None
     outlook: LossOutlook = LossOutlook()
     locks: LockUse | None = None
+    failed_recall: str = ""
 
 
 class NoResult(msgspec.Struct, frozen=True):

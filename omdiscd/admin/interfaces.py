@@ -74,6 +74,8 @@ class Usage:
     locks: LockUse | None = None
     descendants: Mapping[int, tuple[float, int]] = field(default_factory=dict)
     """For the root of a tree: the CPU seconds and resident bytes of the others, by PID."""
+    failed_recall: str = ""
+    """If it waits for a recall that has failed so far: the sentence that says why."""
 
     @property
     def has_slow_queue(self) -> bool:

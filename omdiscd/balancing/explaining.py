@@ -30,6 +30,7 @@ from omprotocol.timeouts import scaled
 
 PEER_VERB = "explain-guest"
 ANSWER_S = scaled(5.0)
+_WHILE_RECALLED = "It goes on by itself when that obstacle is gone."
 _NOT_AUTOMATIC = NotMoved.NOT_AUTOMATIC()
 
 
@@ -92,6 +93,9 @@ class Explaining:
         if (usage := await self._migration.usage(away.pid)) is not None and usage.is_waiting:
             return _plain(_waiting(pid, host, usage))
         outlook = [] if usage is None else _outlook(host, usage)
+        if usage is not None and usage.failed_recall:
+            text = [f"Process {pid} waits on node {host}. {usage.failed_recall}", _WHILE_RECALLED, *outlook]
+            return _plain(Explained(pid, text, [], "it is waiting to come home"))
         if away.pid != pid:
             reason = f"it moves together with its ancestor, process {away.pid}"
             return _plain(Explained(pid, [f"It runs on node {host}: {reason}.", *outlook], [], reason))

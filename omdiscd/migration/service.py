@@ -267,7 +267,8 @@ class Migration:
         else:
             return None
         others = status.member_uses if root == pid else {}
-        usage = Usage(*used, status.waiting, status.kept_for_s, status.outlook, bool(others), status.locks, others)
+        state = status.waiting, status.kept_for_s, status.outlook
+        usage = Usage(*used, *state, bool(others), status.locks, others, status.failed_recall)
         self.on_usage(pid, usage)
         return usage
 

@@ -20,15 +20,22 @@ def announce_recovery(home: HomeState, repeated_s: float) -> None:
     """The job runs at home again."""
     node = home.record.node
     _log.warning("process.recovered", extra={"pid": home.pid, "node": node, "repeated_s": round(repeated_s, 1)})
-    report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=True))
-    cause = "" if home.is_given_up else f"node {node} is lost. "
+    cause = ""
+    if not home.is_given_up:
+        report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=True))
+        cause = f"node {node} is lost. "
     show(home, f"{cause}Process {home.pid} goes on at home, and repeats {repeated_s:.0f} s of work.")
 
 
-def announce_failed_recall(home: HomeState, why: str, obstacle: str) -> None:
-    """The body is about to be killed.  `why` it was recalled; `obstacle`: why it cannot come."""
-    ended = f"process {home.pid} is ended on node {home.record.node}"
-    show(home, f"{ended}. It had to come home because {why}, and could not: {obstacle.rstrip('.')}.")
+def announce_failed_recall(home: HomeState, problem: str) -> None:
+    """The job waits for a recall.  `problem`: the sentence that says why."""
+    ending = f"To end it now and keep its files: kill -9 {' '.join(map(str, home_pids(home)))}"
+    show(home, f"process {home.pid} waits on node {home.record.node}. {problem} It goes on when it can. {ending}")
+
+
+def announce_end_on_host(home: HomeState, problem: str, why: str) -> None:
+    """The body is about to be killed.  `problem`: the sentence about its recall.  `why` it cannot wait."""
+    show(home, f"process {home.pid} is ended on node {home.record.node}, since {why}. {problem}")
 
 
 def announce_taken_id(home: HomeState, why: str, number: int) -> None:
@@ -63,8 +70,10 @@ def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") ->
     node = home.record.node
     facts = {"pid": home.pid, "node": node, "uid": home.record.uid, "why": how, "not_recovered": as_utf8(why)}
     _log.error("process.lost", extra=facts)
-    report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
-    cause = "cannot be recovered" if home.is_given_up else f"was lost with node {node}"
+    cause = "cannot be recovered"
+    if not home.is_given_up:
+        report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
+        cause = f"was lost with node {node}"
     show(home, f"process {home.pid} {cause}, and is killed: {why}.")
     if home.worker.shares_semaphores:
         advice = pool_end_advice(home.tree.facts.pgid)

@@ -111,9 +111,31 @@ class HomeMoves:
         """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
         await self._stop_keeper()
         try:
-            return await self._carry_out(request, progress, is_recall=is_recall)
+            report = await self._carry_out(request, progress, is_recall=is_recall)
+        except MosixError:
+            is_return = isinstance(request, HomeRequest | RejoinRequest)
+            if not is_return or (recovered := await self._recover_for_recall(progress)) is None:
+                raise
+            report = recovered
         finally:
             self._start_keeper()
+        self._home.failed_recalls.clear()
+        return report
+
+    async def _recover_for_recall(self, progress: ReportProgress) -> MoveReport | None:
+        """A job whose recall has failed may come home from its point.  If that is refused, its body lives on."""
+        home, session = self._home, self._home.session
+        has_point = home.points.point is not None and not home.points.needs_consent
+        has_body = home.is_away and not (home.is_waiting or self.has_body_ended)
+        if not (home.failed_recalls and has_point and has_body) or session is None or session.link.is_closed:
+            return None
+        home.is_given_up = True
+        try:
+            return await self._recover(progress, may_be_inexact=False)
+        except MosixError as refusal:
+            _log.info("home.not_recovered", extra={"pid": home.pid, "why": refusal.message})
+            home.is_given_up = session.link.is_closed
+            return None
 
     async def _carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         home = self._home

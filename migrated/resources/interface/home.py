@@ -115,6 +115,8 @@ class Home(Protocol):
 
     job_control: JobControl
     recall_judges: dict[Cause, RecallJudge]
+    blocks_other_user: bool
+    """Set in `RecallJudge.recall_failed` while a process of another user waits for the tree, which is then ended."""
 
     @property
     def pid(self) -> int:

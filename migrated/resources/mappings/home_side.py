@@ -186,7 +186,8 @@ class HomeMappings(HomeSide):
         return True
 
     def recall_failed(self, wanted: RecallWanted) -> None:
-        """The job is ended, after which the openers go on."""
+        if self.watch is not None and self.watch.keeps_waiting(other_than=self.home.user.uid):
+            self.home.blocks_other_user = True
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:

@@ -94,6 +94,11 @@ class OpenWatch:
         with self._lock:
             self.files[file].is_away = True
 
+    def keeps_waiting(self, *, other_than: int) -> bool:
+        """Whether a process of another user than this one waits."""
+        with self._lock:
+            return any(opener.uid != other_than for one in self.files.values() for opener in one.waiting.values())
+
     def remove(self, file: FileKey) -> None:
         """Stop watching the file, and let its openers go on."""
         with self._lock:

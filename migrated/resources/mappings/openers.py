@@ -22,10 +22,14 @@ _ASLEEP_WITHIN_S, _PAUSE_S = 1.0, 0.0005
 
 
 class WaitingOpener(NamedTuple):
-    """`shims`: itself, its parent and its tracer; if it works for another tree, that tree's home shim is among them."""
+    """`shims`: itself, its parent and its tracer; if it works for another tree, that tree's home shim is among them.
+
+    `uid`: its effective user; None if that is not known.
+    """
 
     shims: frozenset[int] = frozenset()
     is_file_server: bool = False
+    uid: int | None = None
 
 
 def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
@@ -43,7 +47,7 @@ def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
         return None
     pid = int(status["Tgid"])
     shims = frozenset({pid, int(status["PPid"]), foreign_tracer(pid, int(status["TracerPid"]))})
-    return WaitingOpener(shims, status["Name"] == f"{PREFIX}files")
+    return WaitingOpener(shims, status["Name"] == f"{PREFIX}files", int(status["Uid"].split()[1]))
 
 
 def opens_for_reading(tid: int) -> bool:

@@ -134,7 +134,7 @@ async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> Non
         job = await rig.place(f"echo once >> log; {waits}; bash -c '{blocked}'; cat log", "mkfifo fifo")
         with barring(job.directory):
             assert await job.finish() == (0, b"through\nonce\n")
-        assert [loss.is_recovered for loss in take_losses(rig.run_dir)] == [True]
+        assert not take_losses(rig.run_dir), "no host was lost"
 
 
 @pytest.mark.slow
