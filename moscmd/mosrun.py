@@ -221,8 +221,7 @@ def _loaded_file(program: str) -> str:
                 with open(path, "rb") as file:
                     line = file.readline(FIRST_LINE_BYTES)
                 words = line[2:].split() if line.startswith(b"#!") else []
-                path = os.path.realpath(os.fsdecode(words[0]) if words else path)
-                return path if path.isprintable() else ""
+                return os.path.realpath(os.fsdecode(words[0]) if words else path)
     return ""
 
 

@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 
 from omprotocol.errors import MosixError
-from omprotocol.reason import as_text
+from omprotocol.nested_strings import map_strings
+from omprotocol.reason import as_text, as_utf8
 
 FRAME_LIMIT_BYTES = 1 << 20
 """Longest frame taken from a peer unless the caller says otherwise; requests and answers are far below."""
@@ -29,8 +30,14 @@ class FrameError(MosixError):
 
 
 def encode_frame(body: dict[str, Any], limit_bytes: int = FRAME_LIMIT_BYTES) -> bytes:
-    """Return `body` as one frame. Raises FrameError when it is longer than `limit_bytes`."""
-    packed = _encode(body)
+    """Return `body` as one frame. Raises FrameError when it is longer than `limit_bytes`.
+
+    The bytes of a name that are not UTF-8 arrive as escapes, so such a name is good only for showing.
+    """
+    try:
+        packed = _encode(body)
+    except UnicodeEncodeError:
+        packed = _encode(map_strings(body, as_utf8))
     if len(packed) > limit_bytes:
         raise FrameError(f"A message of {len(packed)} bytes is longer than the limit of {limit_bytes}.")
     return len(packed).to_bytes(_LENGTH_BYTES, "big") + packed

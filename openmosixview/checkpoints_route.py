@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from typing import Any
 
 from aiohttp import web
 
 from omprotocol.checkpoint_list import is_discarded
+from omprotocol.printable_text import shell_word
 from omprotocol.process_rows import user_name
 from openmosixview.control_client import ControlClient
 
@@ -34,4 +34,4 @@ def _rows(jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _restart(job: dict[str, Any]) -> str:
-    return shlex.join(["mosrun", "--restart", job["path"], "--every", str(job["every_s"])])
+    return f"mosrun --restart {shell_word(job['path'])} --every {job['every_s']}"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from omprotocol.errors import EXIT_FAILED, EXIT_USAGE, MosixError
+from omprotocol.printable_text import printable
 from openmosixview.version import VERSION
 
 EXIT_CLOSED_PIPE = 141
@@ -45,7 +46,7 @@ def run_command(program: str, body: Callable[[Sequence[str]], int], arguments: S
         status = body(sys.argv[1:] if arguments is None else arguments)
         sys.stdout.flush()
     except MosixError as error:
-        print(f"{program}: {error.message}", file=sys.stderr)
+        print(f"{program}: {printable(error.message)}", file=sys.stderr)
         return error.exit_status
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else EXIT_FAILED
@@ -58,6 +59,6 @@ def run_command(program: str, body: Callable[[Sequence[str]], int], arguments: S
         return EXIT_CLOSED_PIPE
     except OSError as error:
         where = f" ({error.filename})" if error.filename else ""
-        print(f"{program}: {error.strerror or error}{where}", file=sys.stderr)
+        print(printable(f"{program}: {error.strerror or error}{where}"), file=sys.stderr)
         return EXIT_FAILED
     return status

@@ -52,6 +52,10 @@ An error is `{"ok": false, "error": {...}}`, with a stable `code`, a `message` f
 command. A refused or failed move may add `reasons` and `causes`, as in [`cantmove`](#cantmove). In Python, call
 `omprotocol.control.request(verb, args)`.
 
+A path in a checkpoint verb is exact: each byte that is not UTF-8 is one of the escapes `\\udc80` to `\\udcff`, which
+Python's `os.fsencode` turns back. Other names are only for showing, and may have U+FFFD or a spelled-out escape.
+Any name may contain control characters, so escape it before you print it.
+
 Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know. A request goes on if its
 caller disconnects, except that emptying this node starts no further move.
 

@@ -7,11 +7,11 @@ they were Latin-1.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
+from omprotocol.nested_strings import map_strings
 from omprotocol.reason import as_text
 
 _Record = TypeVar("_Record")
@@ -27,7 +27,7 @@ def encode(record: object) -> bytes:
         return _encode(record)
     except UnicodeEncodeError:
         plain = msgspec.to_builtins(record, builtin_types=_BINARY_TYPES, enc_hook=as_text)
-        return _MARK + _encode(_map_strings(plain, lambda text: text.encode(*_NAME_CODEC).decode("latin-1")))
+        return _MARK + _encode(map_strings(plain, lambda text: text.encode(*_NAME_CODEC).decode("latin-1")))
 
 
 def decode(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
@@ -37,17 +37,6 @@ def decode(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[_Record]) 
     """
     if data[:1] != _MARK:
         return decoder.decode(data)
-    plain = _map_strings(msgspec.msgpack.decode(data[1:]), lambda text: text.encode("latin-1").decode(*_NAME_CODEC))
+    plain = map_strings(msgspec.msgpack.decode(data[1:]), lambda text: text.encode("latin-1").decode(*_NAME_CODEC))
     record: _Record = msgspec.convert(plain, decoder.type, builtin_types=_BINARY_TYPES)
     return record
-
-
-def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
-    match value:
-        case str():
-            return change(value)
-        case list() | tuple():
-            return tuple(_map_strings(item, change) for item in value)
-        case dict():
-            return {_map_strings(key, change): _map_strings(item, change) for key, item in value.items()}
-    return value

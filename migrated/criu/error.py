@@ -68,6 +68,8 @@ def plain_reason(log_tail: list[str]) -> Reason:
             return Why.NOT_MOUNTED(fd=int(unknown[1]))
         if "Unaccessible path opened" in line:  # CRIU's lookup has refreshed the host's cached name
             return Why.NAME_CHANGED()
+        if re.search(r"Bad format in \d+ mountinfo", line):
+            return Why.CRIU_ERROR(line="it cannot read the mounts, as when a name among them has a carriage return")
     if not log_tail:
         return NO_REASON
     first = re.sub(r"^(\([\d.]+\)\s+)?(\d+: )?Error \([^)]*\): ", "", log_tail[0])

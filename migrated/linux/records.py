@@ -8,6 +8,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from omprotocol.json_names import decode_json
+
 FIRST_VERSION: Final = 1
 """The version of release 0.1.0, whose records have no version field."""
 _Record = TypeVar("_Record")
@@ -31,13 +33,13 @@ def read_record(path: Path, form: type[_Record], newest_version: int) -> _Record
     try:
         raw = path.read_bytes()
         with _decoding:
-            version = msgspec.json.decode(raw, type=_Versioned).version
+            version = decode_json(raw, _Versioned).version
             if version > newest_version:
                 raise UnreadableRecord(path, f"it has version {version}, from a newer release")
-            return msgspec.json.decode(raw, type=form)
+            return decode_json(raw, form)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
         raise UnreadableRecord(path, error.strerror or str(error)) from None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, ValueError) as error:
         raise UnreadableRecord(path, str(error)) from None

@@ -21,6 +21,7 @@ from omprotocol.checkpoint_list import is_discarded, protection_notice
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.job_mark import CHECKPOINTED_VARIABLE
+from omprotocol.printable_text import shell_word
 from omprotocol.process_rows import user_name
 
 DEFAULT_EVERY_S = 3600
@@ -68,7 +69,7 @@ def _make_way(path: str) -> bool:
 
 def _advice(path: str, program: list[str]) -> str:
     is_simple = (words := " ".join(program)) == shlex.join(program) and len(words) <= _SHOWN_COMMAND_MAX
-    return _ADVICE.format(shlex.quote(path), shlex.quote(f"... {words if is_simple else program[0]} ..."))
+    return _ADVICE.format(shell_word(path), shell_word(f"... {words if is_simple else program[0]} ..."))
 
 
 @contextlib.contextmanager

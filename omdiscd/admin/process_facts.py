@@ -114,7 +114,7 @@ def process_of(pid: int) -> int:
     """The thread group id of a thread; FUSE requests carry thread ids. Raises MosixError."""
     try:
         with open(f"/proc/{pid}/status", "rb") as status:
-            for line in status.read(4096).splitlines():
+            for line in status.read(4096).split(b"\n"):  # a name may have a carriage return
                 if line.startswith(b"Tgid:"):
                     return int(line.split()[1])
     except OSError:

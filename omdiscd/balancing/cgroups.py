@@ -6,6 +6,8 @@ import functools
 import os
 from pathlib import Path
 
+from migrated.linux.procfs import read_mounts
+
 
 def groups_of(pid: int | str, controller: str) -> list[Path]:
     """The cgroup of process `pid` (or "self") for `controller` ("" means cgroup v2), then its visible ancestors.
@@ -29,7 +31,7 @@ def _groups_in(memberships: str, controller: str) -> list[Path]:
     mount = _mount_of(controller)
     if mount is None:
         return []
-    for line in memberships.splitlines():
+    for line in filter(None, memberships.split("\n")):
         _, controllers, path = line.split(":", 2)
         if controllers == controller or (controller and controller in controllers.split(",")):
             below = Path(path.lstrip("/"))
@@ -39,9 +41,7 @@ def _groups_in(memberships: str, controller: str) -> list[Path]:
 
 @functools.cache
 def _mount_of(controller: str) -> Path | None:
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        left, _, right = line.partition(" - ")
-        kind, _, options = right.split(" ", 2)
-        if (kind == "cgroup2" and not controller) or (kind == "cgroup" and controller in options.split(",")):
-            return Path(left.split()[4])
+    for mount in read_mounts("self", "cgroup"):
+        if (mount.kind == "cgroup2" and not controller) or (mount.kind == "cgroup" and controller in mount.options):
+            return Path(mount.point)
     return None

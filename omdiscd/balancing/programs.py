@@ -47,7 +47,7 @@ def _with_link_targets(patterns: tuple[str, ...]) -> tuple[str, ...]:
 
 def control_group(pid: int) -> str:
     """The path of the process in systemd's hierarchy; empty if it has ended."""
-    lines = (line.split(":", 2) for line in read_file(f"/proc/{pid}", "cgroup").splitlines())
+    lines = (line.split(":", 2) for line in read_file(f"/proc/{pid}", "cgroup").split("\n"))
     paths = {fields[1]: fields[2] for fields in lines if len(fields) == 3}
     return paths.get("name=systemd", "/").removesuffix("/") or paths.get("", "")
 

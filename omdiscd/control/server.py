@@ -21,7 +21,7 @@ import msgspec
 from omdiscd.control.credentials import caller_of
 from omdiscd.control.registry import Caller, Registry
 from omprotocol.errors import EXIT_USAGE, MosixError
-from omprotocol.reason import as_text
+from omprotocol.json_names import decode_json, encode_json
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -46,10 +46,6 @@ class Request(msgspec.Struct):
     v: int
     verb: str
     args: dict[str, Any] = {}
-
-
-_decode = msgspec.json.Decoder(Request).decode
-_encode = msgspec.json.Encoder(enc_hook=as_text).encode
 
 
 class ControlServer:
@@ -114,7 +110,7 @@ class ControlServer:
     async def _serve(self, caller: Caller, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async def report(body: dict[str, Any]) -> None:
             try:
-                line = _encode({"progress": body})
+                line = encode_json({"progress": body})
             except (TypeError, ValueError):  # a lost progress line must not abort the work it reports on
                 log.exception("control.progress_dropped")
                 return
@@ -158,7 +154,7 @@ class ControlServer:
 
     async def _answer(self, caller: Caller, writer: asyncio.StreamWriter, line: bytes) -> bool:
         try:
-            request = _decode(line)
+            request = decode_json(line, Request)
         except (msgspec.MsgspecError, ValueError, RecursionError):
             await self._refuse(caller, writer, "A request is not one line of JSON with v, verb and args.")
             return False
@@ -166,7 +162,9 @@ class ControlServer:
             await self._refuse(caller, writer, f"The daemon speaks protocol version {PROTOCOL_VERSION}.")
             return False
         try:
-            answer = _encode({"ok": True, "result": await self._registry.handle(caller, request.verb, request.args)})
+            answer = encode_json(
+                {"ok": True, "result": await self._registry.handle(caller, request.verb, request.args)}
+            )
         except MosixError as error:
             answer = _error_line(error)
         except Exception:
@@ -191,7 +189,7 @@ class ControlServer:
 
 
 def _error_line(error: MosixError) -> bytes:
-    return _encode({"ok": False, "error": error.to_wire()})
+    return encode_json({"ok": False, "error": error.to_wire()})
 
 
 def _listen(path: Path) -> socket.socket:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from omdiscd.admin.interfaces import GuestHere
 from omdiscd.admin.process_facts import no_such_process
+from omprotocol.printable_text import printable
 
 
 def identity_text(guest: GuestHere) -> str:
@@ -59,7 +60,7 @@ def _stat_fields(pid: int) -> list[str]:
 
 def _escaped(text: str) -> str:
     """Escape a process name, which could otherwise inject lines or terminal control sequences."""
-    return "".join(c if c.isprintable() and c != "\\" else c.encode("unicode_escape").decode("ascii") for c in text)
+    return printable(text.replace("\\", "\\\\"))
 
 
 def _real_gid(pid: int) -> int:

@@ -22,6 +22,7 @@ from omdiscd.hpc.order import must_be_one, numbers, one, words
 from omdiscd.hpc.tree import File, Fixed, Numbered, Visitor
 from omprotocol.errors import MosixError
 from omprotocol.node_names import is_host, parse_number
+from omprotocol.printable_text import printable
 from omprotocol.static_map import MAX_NODE
 
 _Result = TypeVar("_Result")
@@ -62,7 +63,7 @@ def _process(service: AdminService, pid: int) -> Fixed:
 
     async def cantmove(_visitor: Visitor) -> str:
         reasons = await _uninterrupted(processes.reasons(pid))
-        return ", ".join(reasons) + "\n" if reasons else ""
+        return printable(", ".join(reasons)) + "\n" if reasons else ""
 
     files = {
         "where": File(0o444, read=lambda _v: f"{processes.where(pid)}\n", uid=owner),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import os
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
@@ -16,6 +17,7 @@ from migrated.probe.status import ProcessVanished, boot_id, read_facts
 from omprotocol.atomic_file import replace_file, sync_path
 from omprotocol.checkpoint_list import PROBLEM_MAX
 from omprotocol.errors import MosixError
+from omprotocol.json_names import decode_json, encode_json
 
 log = logging.getLogger(__name__)
 JOBS_PER_USER: Final = 256
@@ -93,7 +95,7 @@ class JobList:
                 raise MosixError("too-many", f"Its user has {JOBS_PER_USER} such jobs on this node already.", 255)
             self.remove(min(interrupted, key=lambda one: one.saved_s))
         self._directory.mkdir(0o700, exist_ok=True)
-        replace_file(file, msgspec.json.encode(job), 0o600)
+        replace_file(file, encode_json(job), 0o600)
 
     def remove(self, job: ListedJob) -> None:
         """Its checkpoint stays."""
@@ -101,11 +103,11 @@ class JobList:
         sync_path(self._directory)
 
     def _file(self, uid: int, path: str) -> Path:
-        return self._directory / f"{uid}-{hashlib.sha256(path.encode()).hexdigest()[:32]}.json"
+        return self._directory / f"{uid}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:32]}.json"
 
     def _read(self, file: Path) -> ListedJob | None:
         try:
-            return msgspec.json.decode(file.read_bytes(), type=ListedJob)
+            return decode_json(file.read_bytes(), ListedJob)
         except FileNotFoundError:
             return None
         except (OSError, ValueError, msgspec.MsgspecError) as error:

@@ -12,6 +12,7 @@ from balancer.starts.lifetimes import Executable
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
 from omprotocol.atomic_file import replace_file
 from omprotocol.installed_compilers import compilers_on
+from omprotocol.json_names import encode_json
 
 log = logging.getLogger(__name__)
 
@@ -39,8 +40,8 @@ def load_programs(state_dir: Path) -> list[Executable]:
 def save_programs(state_dir: Path, programs: list[Executable]) -> None:
     """Replace the file atomically.  Only root can read it, since it names the programs of all users."""
     path = state_dir / FILE_NAME
-    stored = _Stored(FIRST_VERSION, [one for one in programs if one.path.isprintable()])
+    stored = _Stored(FIRST_VERSION, programs)
     try:
-        replace_file(path, msgspec.json.encode(stored), 0o600)
+        replace_file(path, encode_json(stored), 0o600)
     except OSError as error:
         log.warning("placement.programs_not_stored", extra={"path": str(path), "error": error.strerror})

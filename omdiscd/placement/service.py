@@ -157,7 +157,7 @@ class PlacementService:
         paths = args.get("programs")
         if not isinstance(paths, list) or len(paths) > PROGRAMS_MAX or not all(isinstance(one, str) for one in paths):
             raise MosixError("bad-request", f"A list of at most {PROGRAMS_MAX} paths is expected.")
-        programs = (Executable(path) for path in paths if path.startswith("/") and path.isprintable())
+        programs = (Executable(path) for path in paths if path.startswith("/") and "\0" not in path)
         if self._form.place_at_exec and (new := self._lifetimes.expect(filter(fits_message, programs))):
             for program in new:
                 log.info("placement.learned", extra={"program": program.path})

@@ -16,6 +16,7 @@ from typing import Any
 
 from omprotocol.errors import MosixError
 from omprotocol.node_activity import NodeEvent
+from omprotocol.reason import as_utf8
 
 STEPS_S = (10, 120, 900)
 """Seconds between samples: as recorded, and after each stage of downsampling."""
@@ -118,7 +119,7 @@ def add_starts(connection: sqlite3.Connection, now: float, series: Iterable[Node
 def add_mark(connection: sqlite3.Connection, t: float, text: str) -> None:
     """Record a checkpoint, a labelled mark in the graphs."""
     with transaction(connection):
-        connection.execute("INSERT OR REPLACE INTO marks VALUES(?, ?)", (t, text[:80]))
+        connection.execute("INSERT OR REPLACE INTO marks VALUES(?, ?)", (t, as_utf8(text)[:80]))
         connection.execute(
             "DELETE FROM marks WHERE t NOT IN (SELECT t FROM marks ORDER BY t DESC LIMIT ?)", (MAX_MARKS,)
         )

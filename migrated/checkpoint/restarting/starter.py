@@ -38,6 +38,7 @@ from migrated.probe.status import read_rlimits
 from migrated.ptrace.capabilities import ThreadCredentials, credentials_of, set_own_credentials
 from migrated.ptrace.tracee import raw_syscall
 from omprotocol.errors import MosixError
+from omprotocol.reason import as_utf8
 from omprotocol.timeouts import scaled
 
 _Answer = TypeVar("_Answer")
@@ -166,7 +167,7 @@ def _run_child(client_socket: socket.socket, starter: socket.socket, work: Calla
         syscalls.close_descriptors_except({0, 1, 2, client_socket.fileno(), starter.fileno()})
         work(starter)
     except (MosixError, OSError) as error:
-        starter.send(msgspec.json.encode(NoRestart(getattr(error, "code", "not-restarted"), str(error))))
+        starter.send(msgspec.json.encode(NoRestart(getattr(error, "code", "not-restarted"), as_utf8(str(error)))))
     finally:
         os._exit(0)
 

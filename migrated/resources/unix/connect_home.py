@@ -243,10 +243,10 @@ class HomeProxies:
 
 def _place_of(file: int) -> tuple[str, bytes]:
     """The directory and name by which a socket was bound to this file; ("", b"") if they no longer lead to it."""
-    with contextlib.suppress(OSError, UnicodeDecodeError):
+    with contextlib.suppress(OSError):
         status, path = os.fstat(file), os.readlink(b"/proc/self/fd/%d" % file)
         for name in {one.name for one in unix_sockets().values() if one.file == status.st_ino & 0xFFFF_FFFF}:
             directory = b"/" if name.startswith(b"/") else path.removesuffix(os.path.normpath(name))
             if os.path.samestat(status, os.lstat(os.path.join(directory, name))):
-                return directory.decode(), name
+                return os.fsdecode(directory), name
     return "", b""

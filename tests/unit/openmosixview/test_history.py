@@ -64,7 +64,7 @@ def test_a_history_of_the_first_version_is_taken_over(tmp_path: Path) -> None:
 def test_samples_come_back_as_lines(history: sqlite3.Connection) -> None:
     writing.add_samples(history, T, [row(1), row(2, 2.0, 900), row(3, up=False)])
     writing.add_samples(history, T + 10, [row(1, 1.0)])
-    writing.add_mark(history, T + 3.5, "<b>before</b>")
+    writing.add_mark(history, T + 3.5, "<b>before</b>\udce9")
     writing.add_moves(history, T + 12, {"1": told(1)})
     assert reading.span(history) == (T, T + 10)
     found = reading.series(history, T, T + 100)
@@ -72,7 +72,7 @@ def test_samples_come_back_as_lines(history: sqlite3.Connection) -> None:
     assert found["nodes"][2]["mem"] == [[T, 900, 900, 900]]
     assert 3 not in found["nodes"]
     assert reading.events(history, T, T + 100) == {
-        "marks": [{"t": T + 3.5, "text": "<b>before</b>"}],
+        "marks": [{"t": T + 3.5, "text": "<b>before</b>\\udce9"}],
         "moves": [
             {"number": 1, "t": T + 10, "home": 1, "pid": 7, "from": 1, "to": 2, "command": "job", "frozen_ms": 3.5}
         ],
