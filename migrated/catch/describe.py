@@ -27,6 +27,7 @@ from migrated.linux.procfs import cgroup_paths, status_fields
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.job_limits import has_own_limits, limits_of
+from migrated.probe.network_filters import filtered_group
 from migrated.probe.paths import LONG_PATH
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
 from migrated.probe.status import ProcessVanished, children_of_thread, confining_label, read_rlimits, stat_fields
@@ -154,6 +155,8 @@ def check_confinement(pid: int, status: dict[str, str]) -> None:
         what = "a changed root directory"
     elif confining_label(pid):
         what = "a security module"
+    elif group := filtered_group(pid):
+        what = f"a network filter on its cgroup {group}"
     if what:
         raise StaysHome(NotPlaced.START_CONFINED(what=what))
 

@@ -185,9 +185,9 @@ def sigill_tracer_of(pid: int) -> int:
 
 
 def confining_label(pid: int) -> str:
-    """The AppArmor profile or SELinux context that confines the process, unless it is the caller's too; else ""."""
-    label = security_label(pid)
-    return label if is_enforcing(label) and label != security_label("self") else ""
+    """The AppArmor profile or SELinux context that confines a thread of `pid` and not the caller; else ""."""
+    labels = {label.strip("\0\n") for label in read_of_threads(pid, "attr/current")}
+    return min((label for label in labels if is_enforcing(label) and label != security_label("self")), default="")
 
 
 def security_label(task: TaskPath) -> str:

@@ -20,6 +20,7 @@ from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
+from migrated.probe.network_filters import filtered_group
 from migrated.probe.relatives import PROXY_CHILD_NAME, sharing_reasons, tree_reasons
 from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.status import (
@@ -163,6 +164,8 @@ def _class_reasons(facts: ProcessStatus) -> list[Reason]:
         reasons.append(Why.SECCOMP())
     if label := confining_label(facts.pid):  # a profile of that name on the host may allow more
         reasons.append(Why.SECURITY_LABEL(label=label))
+    if group := filtered_group(facts.pid):
+        reasons.append(Why.NETWORK_FILTER(group=group))
     return reasons
 
 

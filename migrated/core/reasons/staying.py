@@ -53,6 +53,10 @@ class Why(Catalog):
         _START_THERE,
     )
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE
+    NETWORK_FILTER = (
+        "confined by a network filter on its cgroup {group}",
+        "The filter would not hold away. Look for IPAddressDeny= and the like in its unit, and in the slices above it.",
+    )
     NAMESPACE = "in another {namespaces} namespace", _START_THERE
     CHANGED_ROOT = "changed root directory", _START_THERE
     CHANGED_ROOT_WITH_MOUNTS = "changed root directory, with devices or file systems in it", _START_THERE
