@@ -4,6 +4,8 @@ It keeps the kernel's lookup counts and one O_PATH descriptor per node in use. A
 recently are *closed*. A closed node is reopened by its parent and name, and fails with ESTALE if that leads to a
 different inode. A node whose name no longer leads to it keeps its descriptor.
 
+Opening a directory's node mounts it, if it is an automount point. So no node stands for the empty directory beneath.
+
 The working directory must be /proc/self/fd, so that "17" is the path of descriptor 17.
 """
 
@@ -19,6 +21,7 @@ from itertools import chain
 from typing import Final
 
 from migrated.linux.cached_stat import mount_id_at
+from migrated.linux.fs_syscalls import file_system_type
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.inode import Inode, Key
 from migrated.mfs.protocol.second_mounts import SecondMount
@@ -35,6 +38,7 @@ _DOTS: Final = (b".", b"..")
 _FOR_EVER: Final = 1 << 62
 _DIRECTORY: Final = 0o040000
 _REGULAR: Final = 0o100000
+_AUTOFS_MAGIC: Final = 0x0187
 _PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -106,10 +110,11 @@ class NodeTable:
         """Path of the inode itself (also when it is a symbolic link), relative to /proc/self/fd."""
         return str(self.get(number).fd)
 
-    def lookup(self, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
+    def lookup(self, parent: Inode, name: bytes, *, may_mount: bool = True) -> tuple[Inode, os.stat_result]:
         """Look up `name` in `parent` and increment the node's lookup count. Raises OSError.
 
         Only directories get a descriptor at once, since a working directory must survive being renamed at home.
+        Without `may_mount`, a new directory that may be an automount point gives EAGAIN.
         """
         try:
             status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
@@ -123,6 +128,8 @@ class NodeTable:
         slot = (parent.id, name)
         node = self._node_for(key, parent, name)
         if node is None or node.kind != kind:
+            if kind == _DIRECTORY and not may_mount and _may_be_automount_point(status, parent):
+                raise OSError(errno.EAGAIN, "it may be an automount point")
             if kind == _DIRECTORY or slot in self._closed_names:
                 return self.hold(parent, name)
             return self._add_closed(key, kind, parent, name), status
@@ -140,7 +147,10 @@ class NodeTable:
 
     def hold(self, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Like `lookup`, but opens the node, so that it stays usable if the name changes."""
-        fd = self._open_path(name, parent.fd)
+        try:
+            fd = self._open_path(name, parent.fd, _DIRECTORY)
+        except NotADirectoryError:
+            fd = self._open_path(name, parent.fd, _REGULAR)
         try:
             status = os.stat(fd)
             node = self._by_key.get((status.st_dev, status.st_ino))
@@ -401,13 +411,14 @@ class NodeTable:
         node.name = name
         self._closed_names[parent.id, name] = node
 
-    def _open_path(self, name: bytes, dir_fd: int) -> int:
+    def _open_path(self, name: bytes, dir_fd: int, kind: int) -> int:
+        flags = _PATH_FLAGS | (os.O_DIRECTORY if kind == _DIRECTORY else 0)  # O_PATH alone triggers no automount
         try:
-            return os.open(name, _PATH_FLAGS, dir_fd=dir_fd)
+            return os.open(name, flags, dir_fd=dir_fd)
         except OSError as error:
             if error.errno != errno.EMFILE or not self.make_room(FD_MARGIN):
                 raise
-            return os.open(name, _PATH_FLAGS, dir_fd=dir_fd)
+            return os.open(name, flags, dir_fd=dir_fd)
 
     def _shut(self, node: Inode) -> None:
         """Close the node's descriptor if its name still leads to it."""
@@ -447,8 +458,8 @@ class NodeTable:
 
     def _find_again(self, node: Inode, above: Inode) -> int:
         """Open a node by name or, if that fails, through a handle that the guest has open."""
-        with contextlib.suppress(FileNotFoundError if node.used_fd < 0 else OSError):
-            fd = self._open_path(node.name, above.fd)
+        with contextlib.suppress(FileNotFoundError if node.used_fd < 0 else OSError, NotADirectoryError):
+            fd = self._open_path(node.name, above.fd, node.kind)
             if node.is_like(os.stat(fd)):
                 return fd
             os.close(fd)
@@ -484,3 +495,8 @@ class NodeTable:
                 return
             self._closed_names.pop((parent.id, node.name), None)
             node, count = parent, 1
+
+
+def _may_be_automount_point(status: os.stat_result, parent: Inode) -> bool:
+    """The point of a direct map is a mount of autofs, and that of an indirect map is a directory in such a mount."""
+    return status.st_dev != parent.key[0] or file_system_type(parent.fd) == _AUTOFS_MAGIC

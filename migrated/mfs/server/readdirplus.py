@@ -35,7 +35,8 @@ def look_up_all(
     for ino, position, kind, name in entries:
         slot = directory.id, name
         try:
-            found = None if is_crowded or is_unwatched or name in _DOTS or slot in ids else lookup(directory, name)
+            is_skipped = is_crowded or is_unwatched or name in _DOTS or slot in ids
+            found = None if is_skipped else lookup(directory, name, may_mount=False)
         except OSError:
             found = None
         if found is None:
