@@ -68,7 +68,8 @@ def parser() -> CommandParser:
     )
     arg_parser.usage = (
         "mosrun [--wide|-l|-NODE] [--checkpoint FILE [--every DURATION]] [OPTION ...] PROGRAM [ARG ...]\n"
-        "       mosrun --restart FILE [--force] [--new-input] [--every DURATION] [--json]\n"
+        "       mosrun --restart FILE [--force] [--new-input] [--put-back|--leave-missing]\n"
+        "              [--every DURATION] [--json]\n"
         "       mosrun --inspect FILE [--json]\n"
         "       mosrun --list [--json]"
     )
@@ -94,6 +95,8 @@ def parser() -> CommandParser:
         "--force", action="store_true", help="restart even if the job has run on, and roll its files back"
     )
     saving.add_argument("--new-input", action="store_true", help="restart a job that was reading a pipe from outside")
+    saving.add_argument("--put-back", action="store_true", help="restart, and put back missing temporary files")
+    saving.add_argument("--leave-missing", action="store_true", help="restart without missing temporary files")
     saving.add_argument(
         "--inspect", metavar="FILE", help="show what a checkpoint holds, and whether it can be restarted"
     )

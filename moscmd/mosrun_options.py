@@ -20,8 +20,9 @@ EXIT_OWN_FAULT = 125
 MAX_NODE = 65535
 MAX_LISTED = 4096
 LONG_OPTIONS = (
-    "--wide", "--checkpoint", "--every", "--restart", "--force", "--new-input", "--inspect", "--list", "--json",
-    "--node", "--mpi", "--no-io-uring", "--portable", "--no-recovery", "--inexact-recovery", "--help", "--version",
+    "--wide", "--checkpoint", "--every", "--restart", "--force", "--new-input", "--put-back", "--leave-missing",
+    "--inspect", "--list", "--json", "--node", "--mpi", "--no-io-uring", "--portable", "--no-recovery",
+    "--inexact-recovery", "--help", "--version",
 )  # fmt: skip
 _OPTIONS = re.compile(r"[hHFlLkcCiInNsSfeErRzZ]+|[dDtT][0-9]+")
 _RANGE = re.compile(r"(?:[0-9]+|0[xX][0-9a-fA-F]+)-(?:[0-9]*|0[xX][0-9a-fA-F]+)")
@@ -155,7 +156,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
 
 def with_action_first(arguments: Sequence[str]) -> list[str]:
     """Move the switches that stand before --restart, --inspect or --list to the end."""
-    switches = list(itertools.takewhile(("--force", "--new-input", "--json").__contains__, arguments))
+    known = "--force", "--new-input", "--put-back", "--leave-missing", "--json"
+    switches = list(itertools.takewhile(known.__contains__, arguments))
     rest = list(arguments[len(switches) :])
     is_complete = rest[:1] == ["--list"] or (len(rest) > 1 and rest[0] in ("--restart", "--inspect"))
     return rest + switches if is_complete else list(arguments)

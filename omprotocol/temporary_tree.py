@@ -11,10 +11,12 @@ from typing import Final
 WalkedPath = tuple[str, os.stat_result]
 ENTRIES_MAX: Final = 20_000
 """A checkpoint stores no folder that has more, with all below it."""
+EMPTIED_PLACES: Final = "/tmp", "/dev/shm"
+"""The directories for temporary files that a reboot is taken to empty."""
 LASTING_PLACE: Final = "/var/tmp"
 """The directory for temporary files that a reboot does not empty."""
 FOLDER_PREFIX: Final = "mosrun-"
-"""Begins the name of a job's own TMPDIR, and of a folder with what a restart has set aside."""
+"""Begins the name of a job's own TMPDIR, of a folder with what a restart has set aside, and of its list in /tmp."""
 _KINDS: Final = stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO
 
 

@@ -67,6 +67,7 @@ def _inspect(source: BufferedIOBase) -> dict[str, Any]:
     checkpoint = read_checkpoint(source)
     job, assessment = checkpoint.job, assess(checkpoint)
     obstacles = [*filter(None, (owner_reason(source.fileno(), job), running_reason(job))), *assessment.obstacles]
+    doubts = assessment.doubts + assessment.questions
     return {
         "command": job.command,
         "pid": job.pid,
@@ -80,10 +81,12 @@ def _inspect(source: BufferedIOBase) -> dict[str, Any]:
         "fate": checkpoint.fate.name.lower().replace("_", "-"),
         "files": [{"path": one.path, "role": one.role, "is_stored": one.copy is not None} for one in checkpoint.files],
         "obstacles": obstacles,
-        "doubts": assessment.doubts,
+        "doubts": doubts,
         "remarks": assessment.differences + assessment.remarks,
-        "is_exact": not (obstacles or assessment.doubts or assessment.differences or job.reads_stream),
+        "is_exact": not (obstacles or doubts or assessment.differences or job.reads_stream),
         "temporary": [one.path for one in checkpoint.surroundings.temporary],
+        "missing_temporary": assessment.temporary.unexplained,
+        "needs_force": bool(assessment.doubts),
         "needs_new_input": job.reads_stream,
     }
 

@@ -16,7 +16,8 @@ from migrated.linux.libc import libc
 _AT_FDCWD = -100
 _AT_STATX_DONT_SYNC = 0x4000
 _AT_SYMLINK_NOFOLLOW, _AT_NO_AUTOMOUNT, _AT_EMPTY_PATH = 0x100, 0x800, 0x1000
-_BASIC_STATS, _MNT_ID = 0x7FF, 0x1000
+_BASIC_STATS, _BTIME, _MNT_ID = 0x7FF, 0x800, 0x1000
+_BIRTH = struct.Struct("=I76xqI")
 _MOUNT_ID = struct.Struct("=144xQ")
 _STATX = struct.Struct("=16x3IH2xQQ64xqI4x4I112x")
 
@@ -54,6 +55,14 @@ def mount_id_at(fd: int, name: bytes = b"") -> int:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code), name)
     return int(_MOUNT_ID.unpack_from(buffer)[0])
+
+
+def birth_ns(path: str) -> int:
+    """When the file was made, since the epoch; 0 if that is not known."""
+    buffer = ctypes.create_string_buffer(_STATX.size)
+    libc.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _BTIME, buffer)
+    known, seconds, rest = _BIRTH.unpack_from(buffer)
+    return int(seconds * 10**9 + rest) if known & _BTIME else 0
 
 
 def size_and_mtime(status: FileStatus | os.stat_result) -> tuple[int, int]:

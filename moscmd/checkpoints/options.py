@@ -31,6 +31,11 @@ _FATES = {
     "restarted": "it has been restarted",
     "finished": "it has finished since",
 }
+_IF_MISSING = {"--put-back": "put-back", "--leave-missing": "leave"}
+_OWN_TMPDIR = (
+    "the job has its own TMPDIR, {}, so other programs do not see its temporary files or the locks on them. To share "
+    "them, set TMPDIR to a common folder first, or put `env TMPDIR=/tmp` before the program."
+)
 _SHOWN_COMMAND_MAX = 80
 _ADVICE = "To protect the whole pipeline, loop or script, give it to mosrun: mosrun --checkpoint {} sh -c {}"
 
@@ -54,6 +59,8 @@ def save_own_program(program: list[str], path: str, every_s: int | None, *, as_j
         with _as_refusal(outcome):
             tmpdir = make_tmpdir()
         on_failure.pop_all()
+    if tmpdir and os.isatty(2) and not as_json:
+        warn(_OWN_TMPDIR.format(tmpdir))
     os.environ[CHECKPOINTED_VARIABLE] = "1"
     name, advice = os.path.basename(program[0]), _advice(path, program)
     job = ProtectedJob(os.getpid(), name, real_path, every_s or DEFAULT_EVERY_S, tmpdir, advice, as_json)
@@ -91,8 +98,10 @@ def use_checkpoint(arguments: Sequence[str]) -> int:
     if how == "--restart" and "--every" in rest[:-1]:
         every_s = interval(rest.pop(rest.index("--every") + 1))
         rest.remove("--every")
-    if others := set(rest) - {"--json", *(("--force", "--new-input") if how == "--restart" else ())}:
+    if others := set(rest) - {"--json", *(("--force", "--new-input", *_IF_MISSING) if how == "--restart" else ())}:
         raise usage(f"{how} does not take {min(others)}")
+    if set(rest) >= _IF_MISSING.keys():
+        raise usage("--put-back and --leave-missing exclude each other")
     if how == "--inspect":
         return _inspect(path, as_json="--json" in rest)
     return _restart(path, every_s, rest).wait()
@@ -107,7 +116,11 @@ def _restart(path: str, every_s: int, options: list[str]) -> RestartedJob:
             if os.access(os.path.dirname(real_path), os.W_OK):
                 unless_saved.callback((claim := CheckpointClaim(path)).release)
         job = RestartedJob(
-            path, is_forced="--force" in options, has_new_input="--new-input" in options, as_json=as_json
+            path,
+            is_forced="--force" in options,
+            has_new_input="--new-input" in options,
+            if_missing=next((_IF_MISSING[one] for one in options if one in _IF_MISSING), ""),
+            as_json=as_json,
         )
         # An earlier release kept the interval only in the list.
         every_s = every_s or job.saver.get("every_s") or (listed[0]["every_s"] if listed else 0)
@@ -162,7 +175,12 @@ def _inspect(path: str, *, as_json: bool) -> int:
 
 def _rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
     saved = _local_time(facts["time_s"])
-    options = " and ".join(["--force"] * bool(facts["doubts"]) + ["--new-input"] * facts["needs_new_input"])
+    needed = {
+        "--force": facts["needs_force"],
+        "--new-input": facts["needs_new_input"],
+        "--put-back or --leave-missing": facts["missing_temporary"],
+    }
+    options = " and ".join(option for option, is_needed in needed.items() if is_needed)
     outcome = "exact" if facts["is_exact"] else "possible"
     return [
         ("job", f"{facts['command']}, PID {facts['pid']}, in {facts['directory']}"),

@@ -37,15 +37,20 @@ _ATTEMPTS = 4
 
 
 class RestartedJob:
-    """The constructor returns when the job runs.  It raises MosixError, with mosrun's own exit status."""
+    """The constructor returns when the job runs.  It raises MosixError, with mosrun's own exit status.
 
-    def __init__(self, path: str, *, is_forced: bool, has_new_input: bool, as_json: bool) -> None:
+    `if_missing`: "put-back" or "leave" for stored temporary files that may be another program's; "" to ask the user.
+    """
+
+    def __init__(self, path: str, *, is_forced: bool, has_new_input: bool, if_missing: str, as_json: bool) -> None:
         self._progress = ProgressDisplay()
         self._notices: list[str] = []
         self.saver: dict[str, Any] = {}
         """The `every_s` and `tmpdir` with which it was saved."""
         state_home = os.path.abspath(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))
-        options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input, "state_home": state_home})
+        options = json.dumps(
+            {"is_forced": is_forced, "has_new_input": has_new_input, "if_missing": if_missing, "state_home": state_home}
+        )
         try:
             require_home()
             with open(path, "r+b", buffering=0) as file:

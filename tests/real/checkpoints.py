@@ -27,7 +27,8 @@ def restarting(seed: int) -> Travel:
                 if not _save(home, process, pid, how, file):
                     break
                 done.append(how)
-                argv = ["mosrun", "--restart", file, "--every", _NEVER_S, *["--force"] * (how == "checkpoint")]
+                forced = ["--force", "--leave-missing"] * (how == "checkpoint")
+                argv = ["mosrun", "--restart", file, "--every", _NEVER_S, *forced]
                 process = held.enter_context(home.popen(argv, user=USER, stdin=NULL, stdout=NULL, stderr=PIPE))
                 pid = _restarted(home, process, file)
             said = process.communicate(timeout_s=RUN_TIMEOUT_S)[1] or b""

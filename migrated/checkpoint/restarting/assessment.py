@@ -47,10 +47,15 @@ class RestartAssessment:
     outdated: list[SavedFile] = field(default_factory=list)
     later_journals: list[str] = field(default_factory=list)
 
+    @property
+    def questions(self) -> list[str]:
+        """The clause that needs --put-back or --leave-missing, if any."""
+        return _naming("these temporary files are missing, and may not be its own", self.temporary.unexplained)
 
-def assess(checkpoint: CheckpointFile) -> RestartAssessment:
+
+def assess(checkpoint: CheckpointFile, *, leaves_missing: bool = False) -> RestartAssessment:
     """Reads the job's files.  The caller checks `running_reason` itself, which depends on its namespaces."""
-    job, result = checkpoint.job, RestartAssessment(TemporaryPlan(checkpoint))
+    job, result = checkpoint.job, RestartAssessment(TemporaryPlan(checkpoint, leaves_missing=leaves_missing))
     _judge_surroundings(checkpoint, result)
     result.obstacles += [*_machine_obstacles(job), *_directory_obstacles(job, result)]
     if checkpoint.fate is not JobFate.ENDED:
@@ -113,7 +118,7 @@ def _judge_surroundings(checkpoint: CheckpointFile, result: RestartAssessment) -
         (result.obstacles if plan.is_own(path) else result.doubts).append(f"{path} belongs to another user now")
     result.doubts += [
         *_naming("these temporary files were not stored, and are missing", missing(around.unstored)),
-        *_naming("these temporary files are missing or older, and stay so because they may not be its own", plan.lost),
+        *_naming("these temporary files are older, and stay so because they may not be its own", plan.older),
         *(f"{clause}, which was not saved with it" for clause in around.sharing.hazards),
     ]
     result.remarks += [f"{clause}, which was not saved with it" for clause in around.sharing.remarks]

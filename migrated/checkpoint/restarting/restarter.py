@@ -39,6 +39,9 @@ _OPTIONS_BYTES, _NAME_MAX, _PROGRESS_S = 4096, 256, 0.2
 _NAMESPACE_NOTICE: Final = (
     "One of its process ids is taken here, so it has a PID namespace of its own, and cannot move."
 )
+_MISSING_ADVICE: Final = (
+    "Add --put-back if the job needs the missing files, or --leave-missing if another program has finished with them"
+)
 
 
 class _Command:
@@ -100,11 +103,12 @@ def _restart(
     *,
     is_forced: bool,
     has_new_input: bool,
+    if_missing: str,
     state_home: str,
 ) -> SavedJob:
     command.tell(progress={"phase": "check"})
     checkpoint = read_checkpoint(source, checks_pages=False)
-    assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)
+    assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input, if_missing=if_missing)
     if os.getpid() != 1 and is_any_taken(checkpoint.job.ids):  # the checks take long, and a boot starts many processes
         raise MosixError("id-taken", "one of its process ids has just been taken; try again")
     show_first_start(checkpoint.surroundings.began_s or checkpoint.job.started_s)
@@ -143,6 +147,8 @@ def _notices(job: SavedJob, assessment: RestartAssessment, aside: str) -> Iterat
     if temporary.wanted:
         tops = [path for path in temporary.wanted if os.path.dirname(path) not in temporary.wanted]
         yield f"These temporary files have been put back: {few(tops)}."
+    if left := [path for path in temporary.unexplained if path not in temporary.wanted]:
+        yield f"It goes on without these temporary files: {few(left)}."
     if aside:
         yield f"Temporary files that did not fit the checkpoint have been moved to {aside}."
     yield from (f"{clause[:1].upper()}{clause[1:]}." for clause in assessment.differences + assessment.remarks)
@@ -152,16 +158,27 @@ def _notices(job: SavedJob, assessment: RestartAssessment, aside: str) -> Iterat
         yield "It is stopped, as it was when it was saved; SIGCONT continues it."
 
 
-def _permitted(checkpoint: CheckpointFile, *, is_forced: bool, has_new_input: bool) -> RestartAssessment:
+def _permitted(
+    checkpoint: CheckpointFile, *, is_forced: bool, has_new_input: bool, if_missing: str
+) -> RestartAssessment:
     if why := owner_reason(checkpoint.source.fileno(), checkpoint.job):
         raise MosixError("permission", why)
-    assessment = assess(checkpoint)
+    assessment = assess(checkpoint, leaves_missing=if_missing == "leave")
+    if is_forced and assessment.questions and not (if_missing or assessment.doubts or assessment.temporary.is_rebooted):
+        # --force can mean nothing else here, and scripts for earlier releases rely on it.
+        if_missing, assessment = "leave", assess(checkpoint, leaves_missing=True)
     if assessment.obstacles:
         raise MosixError("not-restarted", few(assessment.obstacles))
+    clauses, advice = [], []
     if assessment.doubts and not is_forced:
-        advice = "--force restarts it anyway, and keeps what it sets back"
-        raise MosixError("inexact", f"it might not be exact: {'; '.join(assessment.doubts)}. {advice}")
+        clauses += assessment.doubts
+        advice.append("--force restarts it anyway, and keeps what it sets back")
+    if assessment.questions and not if_missing:
+        clauses += assessment.questions
+        advice.append(_MISSING_ADVICE)
+    if clauses:
+        raise MosixError("inexact", f"it might not be exact: {'; '.join(clauses)}. {'. '.join(advice)}")
     if checkpoint.job.reads_stream and not has_new_input:
-        advice = "with --new-input it reads on from this command's standard input"
-        raise MosixError("input-lost", f"the job was reading a pipe or socket from outside; {advice}")
+        remedy = "with --new-input it reads on from this command's standard input"
+        raise MosixError("input-lost", f"the job was reading a pipe or socket from outside; {remedy}")
     return assessment

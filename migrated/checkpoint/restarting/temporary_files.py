@@ -1,7 +1,8 @@
 """Puts back temporary files.
 
 The job is known to have written its open outputs and the files in its own TMPDIR.  Any other file in the checkpoint may
-be another program's.  Such a file is put back only if it is missing after a reboot, and is never replaced.
+be another program's.  Such a file is never replaced.  If it is missing, it is put back where a reboot has removed it.
+Otherwise a cleaner may have taken it from this job, or another job may have finished with it, and the user must decide.
 """
 
 from __future__ import annotations
@@ -9,40 +10,45 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import socket
 import stat
 import tempfile
 
 from migrated.checkpoint.file.contents import is_temporary
 from migrated.checkpoint.file.reader import CheckpointFile
-from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
+from migrated.checkpoint.file.records import JobFate, SavedFile
 from migrated.checkpoint.file.surroundings import TemporaryEntry
 from migrated.checkpoint.restarting.aside_folder import AsideFolder
 from migrated.checkpoint.restarting.new_paths import NewPaths
-from migrated.probe.status import boot_id
+from migrated.checkpoint.restarting.reboot_losses import RebootLosses
 from omprotocol.atomic_file import sync_path
 from omprotocol.temporary_tree import walk
 
 
 class TemporaryPlan:
-    """What a restart does with each temporary file.  The constructor only reads."""
+    """What a restart does with each temporary file.  The constructor only reads.
 
-    def __init__(self, checkpoint: CheckpointFile) -> None:
+    `leaves_missing`: the files that are `unexplained` stay missing; otherwise they are `wanted`.
+    """
+
+    def __init__(self, checkpoint: CheckpointFile, *, leaves_missing: bool = False) -> None:
         self._checkpoint, self._around = checkpoint, checkpoint.surroundings
         self._saved = {entry.path: entry for entry in self._around.temporary}
         self._opened = {file.path for file in checkpoint.files}
         self._links = {path: file.paths for file in self._around.links for path in file.paths}
-        self.is_rebooted = _is_rebooted(checkpoint.job)
+        self._losses, self._leaves_missing = RebootLosses(checkpoint.job, checkpoint.fate), leaves_missing
+        self.is_rebooted = self._losses.is_rebooted
         self.surplus = self._written_since()
         """What is to be moved out of the job's own TMPDIR."""
+        self.unexplained: list[str] = []
+        """What may be another program's, and is missing for another cause than a reboot."""
         self.wanted: dict[str, TemporaryEntry] = {}
         """What is to be put back then, by path.  The rest is left as it is:"""
         self.foreign: list[str] = []
         """Paths that another user has taken."""
-        self.lost: list[str] = []
-        """What the job probably needs, and would not find as it was."""
+        self.older: list[str] = []
+        """What a reboot has left in an older version."""
         self.changed: list[str] = []
-        """What somebody has edited or removed since the save."""
+        """What somebody has edited since the save."""
         left: set[str] = set()
         for entry in self._around.temporary:
             if os.path.dirname(entry.path) in left or not self._compare(entry):
@@ -65,6 +71,8 @@ class TemporaryPlan:
             self._create(entry)
             if entry.path in reverted:
                 undo.callback(shutil.rmtree if stat.S_ISDIR(entry.mode) else os.unlink, entry.path)
+        common = (path for path in self._saved.keys() - reverted if not self.is_own(path))
+        self._losses.record_present([path for path in common if os.path.lexists(path)])
 
     def finish(self) -> None:
         """Give the new folders their modes and times, now that they are filled."""
@@ -84,17 +92,19 @@ class TemporaryPlan:
         """Returns whether the job will find it as it was."""
         path = entry.path
         if path in self.surplus or os.path.dirname(path) in self.wanted or not os.path.lexists(path):
-            if self.is_rebooted or self.is_own(path):
-                self.wanted[path] = entry
-                return True
-            # A gap in a saved folder is another program's change.  A missing top-level entry may have been cleaned up.
-            (self.changed if os.path.dirname(path) in self._saved else self.lost).append(path)
-        elif (status := os.lstat(path)).st_uid != os.getuid():
+            is_settled = self.is_own(path) or os.path.dirname(path) in self.wanted
+            if not (is_settled or self._losses.include(path, entry.mtime_ns)):
+                self.unexplained.append(path)
+                if self._leaves_missing:
+                    return False
+            self.wanted[path] = entry
+            return True
+        if (status := os.lstat(path)).st_uid != os.getuid():
             self.foreign.append(path)
         elif self._is_unchanged(path):
             return True
         else:  # the restart of a job that was saved earlier may have put back an older version
-            (self.lost if self.is_rebooted and status.st_mtime_ns < entry.mtime_ns else self.changed).append(path)
+            (self.older if self.is_rebooted and status.st_mtime_ns < entry.mtime_ns else self.changed).append(path)
         return False
 
     def _compare_open(self, file: SavedFile) -> None:
@@ -135,12 +145,6 @@ class TemporaryPlan:
         """An existing hard link of the file that `path` was; "" if it has none."""
         names = (name for name in self._links.get(path, ()) if os.path.lexists(name) and name not in self.foreign)
         return next((name for name in names if name in self._opened or self._is_unchanged(name)), "")
-
-
-def _is_rebooted(job: SavedJob) -> bool:
-    """Also true on another node.  A restarted container keeps its boot id, but gets a new /dev."""
-    is_same_boot = (job.boot_id, job.host) == (boot_id(), socket.gethostname())
-    return not is_same_boot or os.lstat("/dev/fd").st_ctime_ns > job.time_ns
 
 
 def _set_attributes(path: str, entry: TemporaryEntry) -> None:

@@ -28,10 +28,9 @@ from migrated.probe.fds import read_descriptors
 from migrated.probe.file_users import all_pids
 from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessVanished
-from omprotocol.temporary_tree import ENTRIES_MAX, FOLDER_PREFIX, WalkedPath, entries_of, size_of, walk
+from omprotocol.temporary_tree import EMPTIED_PLACES, ENTRIES_MAX, FOLDER_PREFIX, WalkedPath, entries_of, size_of, walk
 
 _Tree = list[WalkedPath]
-_PLACES: Final = "/tmp", "/dev/shm"
 _FIRST_COPY: Final = 1 << 20
 """Above the numbers of the job's open files."""
 _CLOCK_ERROR_S: Final = 0.05
@@ -89,8 +88,8 @@ class TemporaryFiles:
         words, used, perhaps_read = _known_words(job), list[_Tree](), list[_Tree]()
         known, kept = "\0".join(words) + "\0", {checkpoint_path, *map(str, PurePath(checkpoint_path).parents)}
         chosen = {word.removeprefix("TMPDIR=") for word in words if word.startswith("TMPDIR=/")}
-        for place in sorted({*map(os.path.realpath, (*_PLACES, *chosen))} - {tmpdir}):
-            if place not in kept and place not in _PLACES:
+        for place in sorted({*map(os.path.realpath, (*EMPTIED_PLACES, *chosen))} - {tmpdir}):
+            if place not in kept and place not in EMPTIED_PLACES:
                 used.append(list(itertools.islice(walk(place), 1)))
             for path in sorted({*entries_of(place)} - kept - {tmpdir}):
                 is_named = any(path + end in known for end in "\0/ ;'\"")

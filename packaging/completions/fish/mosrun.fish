@@ -10,6 +10,8 @@ complete -c mosrun -l every -d 'the time between two saves, such as 600 or 10m; 
 complete -c mosrun -l restart -d 'resume from a checkpoint, if that is exact'
 complete -c mosrun -l force -d 'restart even if the job has run on, and roll its files back'
 complete -c mosrun -l new-input -d 'restart a job that was reading a pipe from outside'
+complete -c mosrun -l put-back -d 'restart, and put back missing temporary files'
+complete -c mosrun -l leave-missing -d 'restart without missing temporary files'
 complete -c mosrun -l inspect -d 'show what a checkpoint holds, and whether it can be restarted'
 complete -c mosrun -l list -d 'list your jobs of --checkpoint, also interrupted ones'
 complete -c mosrun -l json -d 'answer in JSON; on standard error for saves and restarts'

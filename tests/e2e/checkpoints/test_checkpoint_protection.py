@@ -171,6 +171,40 @@ def test_a_forced_restart_sets_the_tmpdir_back(desk: Desk) -> None:
     assert not aside.startswith(desk.directory)
 
 
+@pytest.mark.parametrize(
+    ("then", "answer", "first_row"),
+    [("chkexit", "--put-back", 0), ("chkexit", "--force", 20), ("checkpoint", "--leave-missing", 20)],
+)
+def test_the_user_decides_about_a_file_that_is_gone_from_a_common_tmpdir(
+    desk: Desk, then: str, answer: str, first_row: int
+) -> None:
+    desk.run("mkdir", tmpdir := f"{desk.directory}.tmp")
+    script = f"seq 0 19 >$TMPDIR/rows; {WAIT}; seq 20 59 >>$TMPDIR/rows; cat $TMPDIR/rows >out; exit 7"
+    job = desk.start("env", f"TMPDIR={tmpdir}", "sh", "-ec", script)
+    desk.save(job.pid, then)
+    job.kill()
+    job.wait()
+    desk.run("rm", f"{tmpdir}/rows")
+    desk.allow(20)
+    force = ["--force"] * (then == "checkpoint")  # it is needed for another reason, and so is no answer
+    needed = " and ".join([*force, "--put-back or --leave-missing"])
+    assert f"\nrestart    needs {needed}\n" in desk.run("mosrun", "--inspect", "saved", status=1).stdout
+    assert f"{tmpdir}/rows. Add --put-back if" in desk.restart(*force, status=REFUSED).stderr
+    assert not desk.node.path_of(f"{tmpdir}/rows").exists()
+    assert f"{tmpdir}/rows" in desk.restart(*force, answer).stderr
+    assert desk.output().split() == [str(row) for row in range(first_row, 60)]
+
+
+def test_a_terminal_is_told_of_the_jobs_own_tmpdir_and_how_to_share_one(desk: Desk) -> None:
+    on_terminal = PYTHON, "-c", "import pty, sys; pty.spawn(sys.argv[1:])"
+    said = desk.run(*on_terminal, *MOSRUN, "env", "TMPDIR=/tmp", "mktemp", "-u").stdout
+    assert re.search(r"its own TMPDIR, /var/tmp/mosrun-.*`env TMPDIR=/tmp`.*\s/tmp/tmp\.", said)
+    until_clean(desk)
+    assert "TMPDIR" not in desk.run(*on_terminal, "env", f"TMPDIR={desk.directory}", *MOSRUN, "true").stdout
+    until_clean(desk)
+    assert "TMPDIR" not in desk.run(*MOSRUN, "true").stderr
+
+
 def test_a_temporary_file_beyond_the_limit_is_named_and_its_loss_needs_force(desk: Desk) -> None:
     script = f"head -c 2000000 /dev/zero >/tmp/large$$; {WAIT}"
     job = desk.start("env", "OPENMOSIX_CHECKPOINT_COPY_MB=1", "sh", "-c", script)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint
 from migrated.checkpoint.file.records import JobFate
+from migrated.checkpoint.restarting import reboot_losses
 from migrated.checkpoint.restarting.aside_folder import AsideFolder
 from migrated.checkpoint.restarting.assessment import RestartAssessment, assess
 from migrated.linux.cpuid import this_processor
@@ -28,8 +29,12 @@ STORED = {"own": "own\n", "rows": "rows\n", "latest": "rows\n", "bad.csv": "999\
 
 
 @pytest.fixture
-def checkpoint(tmp_path: Path) -> Iterator[CheckpointFile]:
+def checkpoint(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[CheckpointFile]:
     """The sample, as if it had been saved below `tmp_path` in this boot.  Its files are there."""
+    monkeypatch.setattr(reboot_losses, "LISTS_PLACE", str(tmp_path_factory.mktemp("lists")))
+    monkeypatch.setattr(reboot_losses, "EMPTIED_PLACES", [f"{tmp_path}/tmp"])
     with (TESTS / "samples/checkpoints/0404d459/job.ckpt").open("rb") as source:
         sample = read_checkpoint(source)
         job, around = sample.job, sample.surroundings
@@ -43,8 +48,10 @@ def checkpoint(tmp_path: Path) -> Iterator[CheckpointFile]:
         yield sample
 
 
-def restart(checkpoint: CheckpointFile, top: Path, *, is_refused: bool = False) -> RestartAssessment:
-    found = assess(checkpoint)
+def restart(
+    checkpoint: CheckpointFile, top: Path, *, is_refused: bool = False, leaves_missing: bool = False
+) -> RestartAssessment:
+    found = assess(checkpoint, leaves_missing=leaves_missing)
     assert not found.obstacles
     with contextlib.ExitStack() as undo:
         found.temporary.carry_out(AsideFolder(checkpoint.job, [str(top / "aside")]), undo)
@@ -52,6 +59,15 @@ def restart(checkpoint: CheckpointFile, top: Path, *, is_refused: bool = False) 
             found.temporary.finish()
             undo.pop_all()
     return found
+
+
+def reboot(checkpoint: CheckpointFile, top: Path) -> None:
+    """Empty /tmp, and wait until the coarse clock of files has passed the save."""
+    shutil.rmtree(top / "tmp")
+    (top / "tmp").mkdir()
+    checkpoint.job.boot_id = "earlier"
+    while (top / "tmp").stat().st_mtime_ns <= checkpoint.job.time_ns:
+        (top / "tmp").touch()
 
 
 def contents(top: Path) -> dict[str, str]:
@@ -74,7 +90,7 @@ def test_a_reboot_is_undone_with_links_modes_and_times(checkpoint: CheckpointFil
     shutil.rmtree(tmp_path / "tmp")
     checkpoint.job.boot_id = "earlier"
     found = restart(checkpoint, tmp_path)
-    assert (found.doubts, contents(tmp_path)) == ([], STORED)
+    assert (found.doubts, found.questions, contents(tmp_path)) == ([], [], STORED)
     assert "not known whether it needs further files" in found.differences[0]
     for entry in checkpoint.surroundings.temporary:
         assert (os.lstat(entry.path).st_mode, os.lstat(entry.path).st_mtime_ns) == (entry.mode, entry.mtime_ns)
@@ -87,17 +103,53 @@ def test_other_work_is_left_alone_and_named(checkpoint: CheckpointFile, tmp_path
     (work / "report.txt").write_text("the only copy")
     os.utime(work / "report.txt", (1, 1))
     before = versions(tmp_path)
-    found = restart(checkpoint, tmp_path)
+    found = restart(checkpoint, tmp_path, leaves_missing=True)
     assert (bool(found.doubts), versions(tmp_path)) == (fate is JobFate.RAN_ON, before)
-    assert found.differences[0].endswith(f"{work}/bad.csv, {work}/report.txt")
+    assert found.questions[0].endswith(f": {work}/bad.csv")
+    assert found.differences[0].endswith(f": {work}/report.txt")
 
 
 def test_without_a_reboot_only_its_own_files_are_put_back(checkpoint: CheckpointFile, tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "tmp")
     shutil.rmtree(checkpoint.surroundings.saver.tmpdir)
-    (doubt,) = restart(checkpoint, tmp_path).doubts
-    assert doubt.endswith(f"{tmp_path}/tmp/parts, {tmp_path}/tmp/work")
+    (question,) = restart(checkpoint, tmp_path, leaves_missing=True).questions
+    assert question.endswith(f"{tmp_path}/tmp/parts, {tmp_path}/tmp/work")
     assert contents(tmp_path) == {"own": "own\n"}
+
+
+def test_a_gap_in_a_folder_that_has_outlasted_the_reboot_is_a_question(
+    checkpoint: CheckpointFile, tmp_path: Path
+) -> None:
+    (tmp_path / "tmp/work/bad.csv").unlink()
+    checkpoint.job.boot_id = "earlier"
+    assert assess(checkpoint).temporary.unexplained == [f"{tmp_path}/tmp/work/bad.csv"]
+
+
+def test_a_gap_in_a_folder_that_was_made_after_the_reboot_is_none(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    reboot(checkpoint, tmp_path)
+    (tmp_path / "tmp/work").mkdir()
+    assert (restart(checkpoint, tmp_path).questions, contents(tmp_path)) == ([], STORED)
+
+
+def test_what_was_removed_after_another_restart_is_a_question(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    reboot(checkpoint, tmp_path)
+    assert not restart(checkpoint, tmp_path).questions
+    shutil.rmtree(tmp_path / "tmp/parts")
+    (tmp_path / "tmp/work/bad.csv").unlink()
+    assert assess(checkpoint).temporary.unexplained == [f"{tmp_path}/tmp/parts", f"{tmp_path}/tmp/work/bad.csv"]
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_a_file_that_an_ended_job_did_not_store_is_a_question_unless_it_is_newer(
+    checkpoint: CheckpointFile, tmp_path: Path, is_newer: bool
+) -> None:
+    reboot(checkpoint, tmp_path)
+    checkpoint.fate = JobFate.ENDED
+    restart(checkpoint, tmp_path)
+    entries = checkpoint.surroundings.temporary
+    stored = next(entry for entry in entries if entry.path.endswith("/bad.csv"))
+    entries.append(replace(stored, path=f"{tmp_path}/tmp/work/more", mtime_ns=checkpoint.job.time_ns + is_newer))
+    assert assess(checkpoint).temporary.unexplained == ([] if is_newer else [entries[-1].path])
 
 
 def test_after_a_reboot_nothing_is_replaced_or_put_behind_a_link(checkpoint: CheckpointFile, tmp_path: Path) -> None:

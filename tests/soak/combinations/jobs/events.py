@@ -46,7 +46,7 @@ def _wait_for_points(job: RunningJob) -> bool:
 
 
 def _save_and_restart(job: RunningJob) -> bool:
-    """The save may be refused.  The restart may ask for --force only if a whole entry of /tmp is gone.
+    """The save may be refused.  The restart may ask only about temporary files that are gone.
 
     That happens when a round on another host ends meanwhile.  The job and the bystander are judged as ever.
     """
@@ -55,8 +55,8 @@ def _save_and_restart(job: RunningJob) -> bool:
     job.bystander.work()
     job.restart("mosrun", "--restart", CHECKPOINT)
     if job.has_ended() and any("may not be its own" in line for line in job.messages()[-1:]):
-        job.stage.tally.events["restart with --force"] += 1
-        job.restart("mosrun", "--restart", CHECKPOINT, "--force")
+        job.stage.tally.events["restart with --leave-missing"] += 1
+        job.restart("mosrun", "--restart", CHECKPOINT, "--leave-missing")
     return True
 
 
