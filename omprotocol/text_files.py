@@ -23,6 +23,18 @@ def read_text(path: Path, code: str) -> str:
         return read_stream(file, str(path), code)
 
 
+def read_for_editing(path: Path) -> str:
+    """The exact text; empty without a file. Raises OSError, and ValueError past the limits. Blocks."""
+    if not path.exists():
+        return ""
+    if not path.is_file():
+        raise ValueError("it is not a regular file")
+    with open(path, "rb") as file:
+        if len(data := file.read(LIMIT_BYTES + 1)) > LIMIT_BYTES:
+            raise ValueError(f"it is too big: the limit is {LIMIT_BYTES >> 20} MiB")
+    return data.decode("utf-8", "surrogateescape")
+
+
 def read_stream(file: BinaryIO, name: str, code: str) -> str:
     """The text, without byte order marks and with "\\n" as the line end.
 

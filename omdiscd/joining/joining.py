@@ -52,6 +52,7 @@ from omprotocol.join_token import JoinToken
 from omprotocol.node_lists import listed_nodes
 from omprotocol.routes import route_to
 from omprotocol.static_map import render_map
+from omprotocol.text_files import read_for_editing
 
 log = logging.getLogger(__name__)
 _Answer = TypeVar("_Answer")
@@ -239,10 +240,9 @@ class Joining:
     def _configure(self, changes: FileChanges, wanted: Mapping[str, Any], optional: Mapping[str, Any]) -> None:
         """Make [network] have the `wanted` values, and the `optional` ones for keys that it does not set."""
         path = self._node.paths.config_file
-        text = path.read_bytes().decode("utf-8", "surrogateescape") if path.exists() else ""
         added = _not_default(wanted) | dict(optional)
         try:
-            present = network_keys(text)
+            present = network_keys(text := read_for_editing(path))
             for key, value in wanted.items():
                 if present.get(key, value) != value:
                     ours, theirs = json.dumps(present[key]), json.dumps(value)

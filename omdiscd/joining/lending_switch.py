@@ -11,6 +11,7 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.network_section import with_keys
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
+from omprotocol.text_files import read_for_editing
 
 
 class LendingSwitch:
@@ -36,7 +37,7 @@ class LendingSwitch:
         path = self._node.paths.config_file
         self._reread()
         try:
-            text = path.read_bytes().decode("utf-8", "surrogateescape") if path.exists() else ""
+            text = read_for_editing(path)
             changed = with_keys(text, "balancing", {"lend": is_on})
         except (OSError, ValueError) as error:
             message = f"{path} cannot be edited ({error}). Set lend in [balancing] there, and reload omdiscd."

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import re
-import tomllib
 from collections.abc import Mapping
 from typing import Any
+
+from omprotocol.toml_text import parse_toml
 
 
 def network_keys(text: str) -> dict[str, Any]:
@@ -43,4 +44,4 @@ def with_keys(text: str, section: str, wanted: Mapping[str, Any]) -> str:
 
 
 def _parsed(text: str) -> dict[str, Any]:
-    return tomllib.loads(text.removeprefix("\ufeff"))
+    return parse_toml(text.removeprefix("\ufeff"))

@@ -25,6 +25,7 @@ from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.network_section import section_keys, with_keys
 from omdiscd.joining.protocol import require_root
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
+from omprotocol.text_files import read_for_editing
 
 log = logging.getLogger(__name__)
 LIST_VERB, ACCEPT_VERB = "accounts", "accept-accounts"
@@ -134,7 +135,7 @@ class SharedUids:
     def _add_to_file(self, names: set[str]) -> None:
         path = self._node.paths.config_file
         try:
-            text = path.read_bytes().decode("utf-8", "surrogateescape") if path.exists() else ""
+            text = read_for_editing(path)
             if not isinstance(present := section_keys(text, _SECTION).get(_KEY, []), list):
                 raise ValueError(f"{_KEY} is not a list")
             changed = with_keys(text, _SECTION, {_KEY: sorted(names.union(map(str, present)))})

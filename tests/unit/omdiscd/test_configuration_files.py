@@ -13,11 +13,12 @@ from omdiscd.configuration import settings
 from omdiscd.configuration.config import load_config
 from omdiscd.configuration.openmosix_config import parse_openmosix_config, read_openmosix_config
 from omdiscd.configuration.settings import Options, load_config_and_interfaces, load_settings
+from omdiscd.joining.network_section import with_keys
 from omprotocol import cluster_key, timeouts
 from omprotocol.errors import MosixError
 from omprotocol.map_files import read_map
 from omprotocol.paths import Paths
-from omprotocol.text_files import LIMIT_BYTES
+from omprotocol.text_files import LIMIT_BYTES, read_for_editing
 from omprotocol.this_machine import find_own
 
 FILES = [
@@ -92,6 +93,8 @@ def test_the_daemon_and_the_commands_have_the_same_limits(paths, monkeypatch, na
         load_config(paths.config_file)
     monkeypatch.setenv("OPENMOSIX_ETC_DIR", str(paths.etc_dir))
     assert timeouts.scale.__wrapped__() == 1
+    with pytest.raises(ValueError, match=r"limit|more than|nested too deeply|in a string"):
+        with_keys(read_for_editing(paths.config_file), "balancing", {"lend": True})
 
 
 def test_comments_and_strings_do_not_count_as_keys(paths, monkeypatch):
