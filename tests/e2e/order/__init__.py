@@ -5,8 +5,8 @@ passes the turn. A *cell* of the table is one way to pass the turn, one thing to
 file system.
 
 * `program/`: the players, with the tables `CHANNELS` and `LOOKS`. It runs on the nodes.
-* `delays.py`: the table `DELAYS`. Each entry holds up one part of openMosix from outside.
+* `delays.py`: the table `DELAYS`. Each entry holds up one part of openMosix, from outside or by `crossing_daemon.py`.
 * `table.py`: the table `PAIRS`, and the generated games. One game plays all looks under several delays.
 
-Nothing here needs a hook in the product, so the tests also run on an earlier commit.
+The product has no hook for them, so the tests also run on an earlier commit.
 """

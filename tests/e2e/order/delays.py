@@ -7,52 +7,43 @@ import os
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 import psutil
 
 from migrated.linux.libc import libc
 from migrated.linux.process_title import PREFIX
 from omlab.node import Node
+from tests.e2e.order.crossing_daemon import SWITCH
 
 _SEIZE, _INTERRUPT, _DETACH = 0x4206, 0x4207, 17
 _WAIT_ALL = 0x40000000
 _RUNNING_S = 0.001
 
 
-class Delay(NamedTuple):
-    """`roles`: the titles of the helpers.  `is_main`: stop their event loops, or else all their other threads."""
-
-    is_at_home: bool
-    roles: tuple[str, ...]
-    is_main: bool
-    stopped_s: float
-    is_busy: bool = False
-    """Whether home also sends a steady stream of messages, whose flushes cross the job's requests."""
-
-
-DELAYS = {
-    "file server": Delay(True, ("files",), True, 0.005),
-    "file server, with messages": Delay(True, ("files",), True, 0.005, is_busy=True),
-    "home shim": Delay(True, ("home", "placer"), True, 0.02),
-    "FUSE proxy": Delay(False, ("files",), True, 0.005),
-    "invalidations": Delay(False, ("files",), False, 0.03),
-    "guest shim": Delay(False, ("guest", "standing"), True, 0.02),
-    "guest shim's threads": Delay(False, ("guest", "standing"), False, 0.03),
-}
+@contextlib.contextmanager
+def _crossing(home: Node, _hosts: list[Node]) -> Iterator[None]:
+    with home.path_of(SWITCH).open("r+b", buffering=0) as switch:
+        os.pwrite(switch.fileno(), b"\1", 0)
+        try:
+            yield
+        finally:
+            os.pwrite(switch.fileno(), b"\0", 0)
 
 
 @contextlib.contextmanager
-def delaying(delay: Delay, home: Node, hosts: list[Node]) -> Iterator[None]:
-    """Keep up the delay while the context lasts."""
-    pids = [pid for node in ([home] if delay.is_at_home else hosts) for pid in _helpers(node, delay.roles)]
+def _stopping(
+    roles: tuple[str, ...], stopped_s: float, home: Node, hosts: list[Node], *, at_home=False, is_main=True
+) -> Iterator[None]:
+    """Keep stopping the helpers with these titles: their event loops if `is_main`, or else all their other threads."""
+    pids = [pid for node in ([home] if at_home else hosts) for pid in _helpers(node, roles)]
     is_over = threading.Event()
 
     def pulse() -> None:
         while not is_over.wait(_RUNNING_S):
-            threads = [tid for pid in pids for tid in ([pid] if delay.is_main else _other_threads(pid)) if _stop(tid)]
-            time.sleep(delay.stopped_s)
+            threads = [tid for pid in pids for tid in ([pid] if is_main else _other_threads(pid)) if _stop(tid)]
+            time.sleep(stopped_s)
             while threads := [tid for tid in threads if not _resume(tid)]:  # one may wait for another, in the kernel
                 time.sleep(_RUNNING_S)
 
@@ -92,3 +83,15 @@ def _resume(tid: int) -> bool:
         is_signal = os.WIFSTOPPED(status) and not status >> 16
         libc.ptrace(_DETACH, tid, 0, os.WSTOPSIG(status) if is_signal else 0)
     return bool(found)
+
+
+DELAYS = {
+    "file server": partial(_stopping, ("files",), 0.005, at_home=True),
+    "crossing checks": _crossing,
+    "home shim": partial(_stopping, ("home", "placer"), 0.02, at_home=True),
+    "FUSE proxy": partial(_stopping, ("files",), 0.005),
+    "invalidations": partial(_stopping, ("files",), 0.03, is_main=False),
+    "guest shim": partial(_stopping, ("guest", "standing"), 0.02),
+    "guest shim's threads": partial(_stopping, ("guest", "standing"), 0.03, is_main=False),
+}
+"""Each takes the home and the hosts, and returns a context in which the delay lasts."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, start
-from tests.e2e.order.delays import DELAYS, delaying
+from tests.e2e.order.delays import DELAYS
 from tests.e2e.order.program.channels import CHANNELS
 from tests.support import clusters
 from tests.support.placed_lab import is_placed
@@ -94,9 +94,8 @@ def play(cluster: Cluster, game: Game) -> Outcome:
         for seed, name in enumerate([None, *game.delays]):
             if pids != (pids := order("start")):
                 _move(home, pids, places)
-            delay = DELAYS.get(name)
-            with contextlib.nullcontext() if delay is None else delaying(delay, home, hosts):
-                found = order(f"play {seed} busy" if delay is not None and delay.is_busy else f"play {seed}")
+            with contextlib.nullcontext() if name is None else DELAYS[name](home, hosts):
+                found = order(f"play {seed}")
             wrong += [(look, name or "no delay", seen) for look, seen in found]
         players = [] if game.channel == "exit" else zip(pids, places, strict=True)
         return Outcome(wrong, [_explain(home, pid) for pid, place in players if not _is_at(home, pid, place)])

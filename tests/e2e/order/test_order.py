@@ -2,10 +2,13 @@
 
 import os
 import shutil
+import sys
 
 import pytest
 
+from omlab.node import DAEMON_LOG
 from tests.e2e.conftest import FIRST_POINTS_ONLY
+from tests.e2e.order import crossing_daemon
 from tests.e2e.order.program.looks import OUTPUT
 from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
@@ -16,7 +19,8 @@ from tests.support.tiers import slow
 SEED = int(os.environ.get("OPENMOSIX_ORDER_SEED", "1"))
 FIXED_GAMES = [
     Game("semaphore", "home and moved", "ext4", ("guest shim's threads",)),  # a grant overtakes an offset
-    Game("lock file", "home and placed", "ext4", ("invalidations",)),  # a reply overtakes the expiry of a name
+    Game("mkdir", "home and placed", "ext4", ("invalidations",) * 2),  # a reply overtakes the expiry of a name
+    Game("pipe", "home and placed", "ext4", ("crossing checks",) * 2),  # the kernel ignores a new size
     Game("pipe", "moved to two hosts", "tmpfs", ("file server",)),  # a job renames what the other has just renamed
 ]
 KNOWN_DIFFERENCES = {
@@ -34,10 +38,12 @@ def lab(run_label):
             configure(node, f'{PATIENT}[balancing]\npolicy = "none"\n{FIRST_POINTS_ONLY}')
         cover_tmp(home, "ext4")
         shutil.copytree(PROGRAM, home.path_of("/tmp/order"))
-        start_daemons(*cluster.nodes.values())
-        wait_for_map(cluster)
-        wait_until_placing(home)
-        yield cluster
+        daemon = [sys.executable, crossing_daemon.__file__, "-n", "-i", "eth1"]
+        with home.popen(daemon, stdout=DAEMON_LOG, stderr=DAEMON_LOG):
+            start_daemons(cluster.nodes[2], cluster.nodes[3])
+            wait_for_map(cluster)
+            wait_until_placing(home)
+            yield cluster
 
 
 @pytest.mark.parametrize("game", [*FIXED_GAMES, *drawn_games(SEED, delays=1), *map(slow, all_games())], ids=str)

@@ -54,10 +54,9 @@ class Player:
         with open(self.inherited["orders"]) as orders, open(self.inherited["answers"], "w", buffering=1) as answers:
             print("[]", file=answers)
             for line in orders:
-                if line.strip():  # empty lines are only traffic
-                    order, *arguments = json.loads(line)
-                    getattr(self, order)(*arguments)
-                    print(json.dumps(self.things.take_wrong()), file=answers)
+                order, *arguments = json.loads(line)
+                getattr(self, order)(*arguments)
+                print(json.dumps(self.things.take_wrong()), file=answers)
 
     def open(self, others_pid, versions):
         self.things.open()

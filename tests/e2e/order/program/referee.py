@@ -3,13 +3,11 @@
 It reads one order in each line, and answers in JSON:
 
 * `start` answers with the players' PIDs, so that the test can move them;
-* `play SEED` plays one round, and answers with the wrong looks;
-* `play SEED busy` also sends the players a steady stream of empty lines, each of which is a message from home.
+* `play SEED` plays one round, and answers with the wrong looks.
 """
 
 import json
 import os
-import select
 import sys
 import tempfile
 import traceback
@@ -18,8 +16,6 @@ from pathlib import Path
 from channels import CHANNELS, Exit
 from looks import OUTPUT, OUTPUT_TURNS
 from player import Player, Things, shuffled
-
-_BUSY_PAUSE_S = 0.001
 
 
 class Seat:
@@ -84,7 +80,7 @@ class Referee:
             self.are_open = False
         return [seat.pid for seat in self.seats]
 
-    def play(self, seed, busy=None):
+    def play(self, seed):
         if not self.are_open:
             for seat, other in zip(self.seats, self.seats[::-1], strict=True):
                 seat.tell("open", other.pid, self.things.versions)
@@ -95,9 +91,6 @@ class Referee:
         if isinstance(self.channel, Exit):
             return self._play_to_exits(int(seed)) + self._wrong_output(2)
         self._tell_both("play", int(seed))
-        while busy and not select.select([seat.answers for seat in self.seats], [], [], _BUSY_PAUSE_S)[0]:
-            for seat in self.seats:
-                os.write(seat.orders, b"\n")
         return self._hear_both() + self._wrong_output(OUTPUT_TURNS)
 
     def _play_to_exits(self, seed):
