@@ -15,9 +15,8 @@ import threading
 from typing import Final
 
 from migrated.linux.procfs import read_stat_line
-from migrated.mfs.client.connection import MAX_REQUEST_BYTES
 from migrated.mfs.protocol.fuse_structs import HEADER, REPLY_HEADER
-from migrated.mfs.protocol.fuse_wire import error_reply
+from migrated.mfs.protocol.fuse_wire import MAX_REQUEST_BYTES, error_reply
 from migrated.mfs.protocol.invalidation_order import ECHO, echo_of
 
 _POLL_S: Final = 0.001

@@ -37,6 +37,7 @@ from migrated.mfs.protocol.fuse_structs import HEADER, OPEN_IN, WRITE_IN, WRITE_
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAKES_OR_REMOVES_NAMES,
+    MAX_REQUEST_BYTES,
     NO_ANSWER,
     REPLY_HEADER_BYTES,
     changes_something,
@@ -53,8 +54,6 @@ from migrated.mfs.protocol.second_mounts import STAND_IN
 from migrated.mfs.protocol.sequence import Counts
 from migrated.mfs.protocol.write_behind import CREDIT, DONE, LATE_BYTES, LATE_S, MAX_MERGED_BYTES, WriteBehind
 
-MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
-"""Largest message in either direction: the kernel's largest write plus its headers."""
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
 LAZY_S, _LAZY_BYTES = 0.002, 4096
 """FORGETs and some RELEASEs wait, up to this many bytes, for the next request. That saves home a wake-up."""

@@ -13,13 +13,11 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.probe.status import read_syscall
-
-if TYPE_CHECKING:
-    from migrated.mfs.client.blocking_notifications import BlockingNotifier
 
 _WITHOUT_LOCK: Final = frozenset({4, 5, 6, 21, 59, 80, 89, 262, 267, 269, 322, 332, 439})
 """The calls that only walk a path: stat, access, readlink and execve in all their forms, and chdir."""

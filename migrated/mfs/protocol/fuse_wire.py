@@ -36,6 +36,8 @@ from migrated.mfs.protocol.fuse_structs import (
 _ATTR: Final = "QQQqqqIIIIIIIIII"
 HEADER_BYTES: Final = HEADER.size
 REPLY_HEADER_BYTES: Final = REPLY_HEADER.size
+MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
+"""Largest message in either direction: the kernel's largest write plus its headers."""
 NO_ANSWER: Final = 0
 """Replaces the id of a request that the proxy has already answered. Real ids are never 0."""
 FORGETS_MAX: Final = 2048
