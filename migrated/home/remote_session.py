@@ -35,6 +35,7 @@ from migrated.mfs.server.standing.mapped_files import SearchingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
+from migrated.probe.other_holders import identity
 from migrated.probe.status import ProcessVanished, descendants, state_of
 from migrated.probe.tree import Survey
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
@@ -190,7 +191,8 @@ def _serve_files(
     pids = [facts.pid, *home.local_pids()]
     with contextlib.suppress(ProcessVanished):  # the move reports that
         pids += descendants(facts.pid)
-    in_use = [use for pid in pids for use in uses_of(pid)]
+    dormant = home.tree.dormant_files
+    in_use = [use for pid in pids for use in uses_of(pid) if not (dormant and identity(use.link) in dormant)]
     grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(home))
     paths = [use.path for use in in_use if not use.path.endswith(DELETED)]
     if session.undo is not None:

@@ -1,4 +1,4 @@
-"""Chooses the dormant memory of a tree: what it shares with other processes, and has not touched.
+"""Chooses the dormant memory of a tree: what it shares with other processes, and has not touched or can only read.
 
 resources/dormant_memory/ leaves it at home.  The choice only predicts that a move pays: any access away is caught.
 """
@@ -16,7 +16,7 @@ from migrated.core.memory_uses import RANGES_MAX
 from migrated.core.page_runs import union
 from migrated.deputy.file_locks import read_file_locks
 from migrated.linux.cached_stat import stat_cached
-from migrated.probe.file_users import FileKey, is_below_mfs
+from migrated.probe.file_users import FileKey, is_below_mfs, is_used_outside, mapped_files
 from migrated.probe.maps import maps_lines
 from migrated.probe.shared_memory import has_touched, is_exclusive, shared_outside
 from migrated.probe.tree import Survey
@@ -47,7 +47,8 @@ def dormant_memory(tree: Survey) -> LeftAtHome | None:
 
 def _untouched_mappings(pids: Collection[int]) -> list[DormantMapping]:
     lines = [(pid, line) for pid in pids for line in maps_lines(pid)]
-    outside = shared_outside(pids, [line for _, line in lines if is_exclusive(line)])
+    caches = _caches(pids)
+    outside = shared_outside(pids, [line for _, line in lines if is_exclusive(line) or line.name in caches])
     if sum(end - start for start, end in (line.bounds for line in outside)) > _BYTES_MAX:
         return []
     labels = {(line.device, line.inode): label for line, label in outside.items()}
@@ -56,12 +57,21 @@ def _untouched_mappings(pids: Collection[int]) -> list[DormantMapping]:
         if label := labels.get((line.device, line.inode)):
             status = stat_cached(link := f"/proc/{pid}/map_files/{line.map_file}")
             # A job under an earlier release's --wide sets the sticky bit, and expects home to serve its accesses.
-            is_in_use = not line.is_shared or status.st_mode & stat.S_ISVTX or has_touched(pid, line)
-            if is_in_use or is_below_mfs(pid, status.st_dev):
+            is_in_use = status.st_mode & stat.S_ISVTX or (line.name not in caches and has_touched(pid, line))
+            if is_in_use or not line.is_shared or is_below_mfs(pid, status.st_dev):
                 return []
             memory = DormantMemory((status.st_dev, status.st_ino), bool(os.lstat(link).st_mode & stat.S_IWUSR), label)
             found.append(DormantMapping(pid, *line.bounds, int(line.offset, 16), line.protection, memory))
     return found
+
+
+def _caches(pids: Collection[int]) -> set[str]:
+    """The files that the tree can only read, and that another process writes, as a name service does with its cache.
+
+    A program mostly reads those at its start, so an earlier use predicts no later use.
+    """
+    read_only = ((file, one.name) for file, one in mapped_files(pids).items() if not one.is_writable)
+    return {name for file, name in read_only if is_used_outside({file: False}, pids)}
 
 
 def _descriptors_of(files: Collection[FileKey], tree: Survey) -> frozenset[int] | None:

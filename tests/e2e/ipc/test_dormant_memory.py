@@ -73,6 +73,20 @@ def test_a_worker_that_has_used_the_memory_stays_and_is_told_why(home: Node) -> 
         assert f"8 KiB of anonymous memory, shared with process {job.process.pid} (python" in explained
 
 
+def test_a_cache_that_another_process_writes_stays_at_home_although_it_was_read(home: Node) -> None:
+    """As with nscd, whose clients get a descriptor of a file that they may not open."""
+    server = (
+        "import mmap; fd = os.open(name := f'/tmp/cache{os.getpid()}', os.O_RDWR | os.O_CREAT); "
+        "os.write(fd, b'first'); page = mmap.mmap(fd, 0); os.close(fd)"
+    )
+    with family(home, "pipe", server) as job:
+        job.ask("page.close(); fd = os.open(name, os.O_RDONLY); os.chmod(name, 0); 0")
+        assert job.ask("page = mmap.mmap(fd, 0, prot=mmap.PROT_READ); os.close(fd); page[:]") == "b'first'"
+        assert not job.move("2")
+        assert job.ask(IS_AWAY) == "True"
+        assert job.ask(f"page[:], {IS_AWAY}") == "(b'first', False)"
+
+
 def test_other_memory_at_the_same_address_is_the_workers_own(home: Node) -> None:
     with family(home, "pipe", ANONYMOUS) as job:
         job.ask("address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(page))); 0")
