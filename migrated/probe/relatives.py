@@ -157,10 +157,15 @@ def only_waits_for(pid: int, pids: Container[int]) -> bool:
     return False
 
 
+def is_forked(pid: int) -> bool:
+    """Whether the process has not called execve(2) since its fork.  Raises ProcessVanished."""
+    return bool(int(stat_fields(pid)[_FLAGS]) & _FORKED_WITHOUT_EXEC)
+
+
 def is_forked_worker(pid: int) -> bool:
     """Whether the process runs its parent's program, and that parent does more than wait for it."""
     with contextlib.suppress(ProcessVanished):
-        return bool(int(stat_fields(pid)[_FLAGS]) & _FORKED_WITHOUT_EXEC) and not only_waits_for(parent_of(pid), [pid])
+        return is_forked(pid) and not only_waits_for(parent_of(pid), [pid])
     return False
 
 

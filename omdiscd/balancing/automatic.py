@@ -86,12 +86,17 @@ def is_part_of_openmosix(seen: Seen, names: Collection[str] = ()) -> bool:
 
 
 def exempt_reason(
-    seen: Seen, control_group: str, names: Collection[str] = (), server: str = "", lists: Selection = NO_LISTS
+    seen: Seen,
+    control_group: str,
+    names: Collection[str] = (),
+    server: str = "",
+    lists: Selection = NO_LISTS,
+    is_script: bool = False,
 ) -> str:
     """Why the balancer leaves this process alone; empty when it may move it.
 
     `control_group`: its cgroup path; `names`: further names and paths of its program; `server`: the kind of desktop
-    server that it is connected to, if any.
+    server that it is connected to, if any; `is_script`: it is a shell that nobody types into.
     """
     if is_part_of_openmosix(seen, names):
         return PART_OF_OPENMOSIX
@@ -99,7 +104,7 @@ def exempt_reason(
         return excluded
     if _matches(lists.include_programs, (seen.command, *names)):
         return ""
-    if profile_of(seen.command).serves_terminal and seen.terminal:
+    if profile_of(seen.command).serves_terminal and seen.terminal and not is_script:
         return Exempt.INTERACTIVE_SHELL()
     if seen.session == seen.pid and seen.terminal:
         return Exempt.SESSION_LEADER()

@@ -29,13 +29,12 @@ from omdiscd.balancing.automatic import (
     OWN,
     PART_OF_OPENMOSIX,
     Selection,
-    exempt_reason,
     is_part_of_openmosix,
     remedy_for,
 )
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
-from omdiscd.balancing.programs import DesktopClients, control_group
+from omdiscd.balancing.programs import DesktopClients, exemption
 from omdiscd.balancing.sampling.channels import ChannelWatch
 from omdiscd.balancing.sampling.local_calls import LocalCalls
 from omdiscd.balancing.sampling.pool_tasks import PoolTasks
@@ -384,7 +383,7 @@ class ProcessFactsOfHere:
         if entry.pid in self._guests:
             return PART_OF_OPENMOSIX if is_part_of_openmosix(entry, names) else ""
         lists = self._lists.for_job(has_consent=(rules := self._rules(entry.pid)) is not None and rules.consent)
-        return exempt_reason(entry, control_group(entry.pid), names, server, lists)
+        return exemption(entry, names, server, lists)
 
     def _sample(
         self,

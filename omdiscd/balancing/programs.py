@@ -5,19 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterable
+import signal
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
-from migrated.linux.procfs import read_stat_line
+from migrated.linux.procfs import read_stat_line, status_field
 from migrated.probe.fds import socket_links
 from migrated.probe.job_limits import common_limit
+from migrated.probe.relatives import is_forked
 from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
 from migrated.probe.sockets.unix_diag import unix_sockets
+from migrated.probe.status import ProcessVanished, parent_of
 from omdiscd.balancing.automatic import Exempt, Selection, exempt_reason
 from omdiscd.balancing.cgroups import read_file
 from omdiscd.balancing.sampling.sampler import Seen
-from omdiscd.io.program_keys import program_names
+from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.io.user_names import uid_of
+from omprotocol.known_programs import profile_of
 
 if TYPE_CHECKING:  # the catcher uses this module, and must stay small
     from omdiscd.configuration.sections import BalancingForm
@@ -60,6 +64,21 @@ def is_excluded(pid: int, lists: Selection) -> bool:
     return False
 
 
+def exemption(seen: Seen, names: Collection[str], server: str, lists: Selection) -> str:
+    """The `exempt_reason` of a process."""
+    is_script = bool(seen.terminal) and profile_of(seen.command).is_shell and _is_script(seen.pid, seen.command)
+    return exempt_reason(seen, control_group(seen.pid), names, server, lists, is_script)
+
+
+def _is_script(pid: int, command: str) -> bool:
+    """Whether a shell runs a script or `-c`, or is a subshell.  With job control, a shell ignores SIGTTOU."""
+    with contextlib.suppress(OSError, ProcessVanished):
+        has_job_control = int(status_field(pid, "SigIgn"), 16) >> (signal.SIGTTOU - 1) & 1
+        has_operand = any(word and not word.startswith(b"-") for word in arguments_of(pid))
+        return not has_job_control and (has_operand or is_forked(pid))
+    return False
+
+
 def exemption_of_children(pid: int, lists: Selection) -> str:
     """Why the programs that the process starts stay at home, whichever they are.  Raises OSError, ProcessVanished."""
     if (limit := common_limit(pid)) is not None:
@@ -79,12 +98,15 @@ class DesktopClients:
         self._servers: dict[str, str] | None = None
 
     def server_of(self, pid: int) -> str:
-        """The kind of server that the process is connected to: "display", "sound", or empty."""
+        """The kind of server that the process has itself connected to: "display", "sound", or empty."""
         links = socket_links(pid)
         if links and self._servers is None:
             self._servers = _servers_by_link()
         known = self._servers or {}
-        return min((known[link] for link in links if link in known), default="")
+        if own := known.keys() & links:
+            with contextlib.suppress(ProcessVanished):
+                own.difference_update(socket_links(parent_of(pid)))
+        return min((known[link] for link in own), default="")
 
 
 def _servers_by_link() -> dict[str, str]:

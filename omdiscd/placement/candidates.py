@@ -16,8 +16,8 @@ from migrated.catch.description import JobOwner
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.linux.procfs import read_stat_line, status_field, status_fields
 from omdiscd.admin import process_facts
-from omdiscd.balancing.automatic import Selection, exempt_reason
-from omdiscd.balancing.programs import control_group
+from omdiscd.balancing.automatic import Selection
+from omdiscd.balancing.programs import exemption
 from omdiscd.balancing.sampling.sampler import Seen
 from omdiscd.balancing.sampling.slurm_tasks import SlurmTask
 from omdiscd.io.program_keys import arguments_of, program_names
@@ -126,4 +126,4 @@ def _exempt(caller: ExecCaller, command: str, names: set[str], lists: Selection)
     _, _, group, session, terminal = read_stat_line(caller.pid)[1][:5]
     ids = caller.parent, int(group), int(session), int(terminal), caller.owner.uid
     seen = Seen(caller.pid, 0, *ids, command, 1, 0.0, 0.0, 0, True, 0.0)
-    return exempt_reason(seen, control_group(caller.pid), names, "", lists)
+    return exemption(seen, names, "", lists)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import subprocess
 import tomllib
@@ -11,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from omdiscd.balancing.automatic import Selection, exempt_reason, is_part_of_openmosix
-from omdiscd.balancing.programs import DesktopClients, selection_of
+from migrated.probe.status import children
+from omdiscd.balancing.automatic import NO_LISTS, Selection, exempt_reason, is_part_of_openmosix
+from omdiscd.balancing.programs import DesktopClients, exemption, selection_of
 from omdiscd.configuration.sections import BalancingForm
 from omdiscd.io.program_keys import program_names
 from tests.support.paths import CHECKOUT
@@ -87,4 +89,30 @@ def test_a_connection_to_a_desktop_server_is_found(tmp_path: Path, name: str, ki
         server.listen()
         client.connect(address)
         with server.accept()[0], subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[client.fileno()]) as cat:
+            assert DesktopClients().server_of(os.getpid()) == kind
+            assert DesktopClients().server_of(cat.pid) == ""  # it has only inherited the connection
+            client.close()
             assert DesktopClients().server_of(cat.pid) == kind
+
+
+@pytest.mark.parametrize("shell", ["bash", "dash"])
+def test_only_a_shell_that_somebody_types_into_is_left_alone(shell: str) -> None:
+    def is_left_alone(pid: int) -> bool:
+        return bool(exemption(replace(JOB, pid=pid, command=shell, terminal=34816), (), "", NO_LISTS))
+
+    master, slave = os.openpty()
+    command = ["setsid", "--ctty", "env", "--default-signal", "-i", shell, "-i"]
+    with (
+        open(master, "r+b", buffering=0) as terminal,
+        subprocess.Popen(command, stdin=slave, stderr=slave, stdout=-1) as typed,
+    ):
+        os.close(slave)
+        try:
+            terminal.write(f"{shell} -c 'echo; sleep 60; :' & (echo; sleep 60; :) &\n".encode())
+            assert typed.stdout.read(2) == b"\n\n"
+            assert is_left_alone(typed.pid)
+            assert [is_left_alone(pid) for pid in children(typed.pid)] == [False, False]
+        finally:
+            for pid in children(typed.pid):
+                os.killpg(pid, signal.SIGKILL)
+            typed.kill()
