@@ -44,9 +44,9 @@ class OpenChannels(NamedTuple):
     memory: frozenset[str] = frozenset()
     standard_input: int = 0
 
-    def feeds(self, other: OpenChannels) -> bool:
-        """Whether `other` is the next stage.  A forked worker inherits its siblings' pipes, but not as its input."""
-        return other.standard_input in self.writes - self.reads
+    def outputs(self) -> frozenset[int]:
+        """Those that it only writes."""
+        return self.writes - self.reads
 
 
 class ActiveProcess(NamedTuple):
@@ -77,6 +77,10 @@ class Forest:
         for pid, parent in parents.items():
             self._children[parent].append(pid)
         self._pipes = list(self._private_pipes())
+        new = [(parents.get(pid), one.channels) for pid, one in active.items() if one.cpu_s < UNPROVEN_CPU_S]
+        # A forked worker inherits its siblings' pipes, but not as its standard input.
+        self._new_inputs = {(parent, channels.standard_input) for parent, channels in new}
+        self._new_outputs = {(parent, output) for parent, channels in new for output in channels.outputs()}
 
     def members(self, root: int) -> list[int]:
         """A process and its descendants, parents first."""
@@ -130,9 +134,9 @@ class Forest:
         own = self._active.get(pid)
         if own is None or own.is_worker or own.cpu_s >= UNPROVEN_CPU_S:
             return False
-        siblings = filter(None, map(self._active.get, self._children[self._parents[pid]]))
-        others = (one.channels for one in siblings if one.cpu_s < UNPROVEN_CPU_S)
-        return any(other.feeds(own.channels) or own.channels.feeds(other) for other in others)
+        parent = self._parents[pid]
+        is_fed = (parent, own.channels.standard_input) in self._new_outputs
+        return is_fed or any((parent, output) in self._new_inputs for output in own.channels.outputs())
 
     def _demand(self, pid: int) -> float:
         return self._active[pid].demand if pid in self._active else 0.0

@@ -82,6 +82,15 @@ def test_a_new_stage_is_known_while_the_next_waits_for_its_first_data(standard_i
     assert [Forest(SIBLINGS, active).is_unproven_stage(pid) for pid in (2, 3, 4)] == [False, expected, expected]
 
 
+def test_the_search_for_new_stages_looks_at_each_sibling_twice_at_most(monkeypatch):
+    looks, outputs = [], OpenChannels.outputs
+    monkeypatch.setattr(OpenChannels, "outputs", lambda channels: looks.append(channels) or outputs(channels))
+    active = dict.fromkeys(range(2, 302), LIGHT)
+    forest = Forest(dict.fromkeys(active, 1), active)
+    assert not any(map(forest.is_unproven_stage, active))
+    assert len(looks) == 2 * len(active)
+
+
 def pipelines(roots: list[int], now: float, home: int = 1) -> tuple[ProcessSample, ...]:
     """For each root, a shell with two stages that pass 1 GB for each second of CPU time."""
     cpu_s, found = now / (2 * len(roots)), []
