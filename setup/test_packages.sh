@@ -23,6 +23,7 @@ install_optional "the tests" "
 /usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs
 /usr/bin/javac=default-jdk-headless
 /usr/bin/cmake=cmake
+/usr/bin/git=git
 /usr/bin/jupyter-nbconvert=jupyter-nbconvert
 /usr/share/jupyter/kernels/python3=python3-ipykernel
 /usr/bin/ninja=ninja-build

@@ -16,11 +16,12 @@ from tests.soak.combinations.plans import CUT_MIN_S, JOB_ACTIONS, TIMINGS, draw_
 ITEMS = ["home-0", "7-0", "7-1"]
 RIGHT = Outcome(0, ITEMS, ITEMS[::-1], ITEMS[1:], ["mosrun: warning: the program runs at home"])
 TOLD = Outcome(137, ITEMS[:1], ITEMS[:2], [], ["Killed"], lost=frozenset({7}), crashed=frozenset({7, 8}))
-PLANS = [draw_round(seed, TIMINGS["real"]) for seed in range(200)]
+KILLED = TOLD._replace(lost=frozenset(), crashed=frozenset(), is_signalled=True)
+PLANS = [draw_round(seed, TIMINGS["real"]) for seed in range(300)]
 
 
 def test_a_job_is_right_if_it_is_complete_or_its_loss_was_reported() -> None:
-    assert differences(RIGHT) == differences(TOLD) == []
+    assert differences(RIGHT) == differences(TOLD) == differences(KILLED) == []
 
 
 @pytest.mark.parametrize(
@@ -36,6 +37,8 @@ def test_a_job_is_right_if_it_is_complete_or_its_loss_was_reported() -> None:
         (TOLD._replace(found=[]), "1 of 1 items are missing: home-0"),
         (TOLD._replace(found=[*ITEMS, "7-0"]), "1 items are repeated: 7-0"),
         (TOLD._replace(found=[*ITEMS, "-0"]), "1 rows are damaged: '-0'"),
+        (KILLED._replace(found=[]), "1 of 1 items are missing: home-0"),
+        (KILLED._replace(lost=frozenset({7})), "1 workers were lost without a crash: 7"),
         (TOLD._replace(copied=["7-0", "7-0"]), "1 copies are repeated: 7-0"),
         (TOLD._replace(status=0, messages=[]), "1 items were never reported as done: 7-0"),
     ],
@@ -73,9 +76,9 @@ def test_each_word_has_one_meaning_and_is_drawn() -> None:
 
 def test_a_printed_name_gives_the_same_job_and_steps() -> None:
     for plan in PLANS:
-        again = named_round(plan.title(1).split()[-1])
-        assert again.works == plan.works[1:2]
-        assert [step[:2] for step in again.steps] == [(round(one.at_s, 1), one.action) for one in plan.steps_of(1)]
+        again = named_round(plan.title(0).split()[-1])
+        assert again.works == plan.works[:1]
+        assert [step[:2] for step in again.steps] == [(round(one.at_s, 1), one.action) for one in plan.steps_of(0)]
 
 
 @pytest.mark.parametrize("name", ["executor,lokf", "executor,lockf,flock", "executor,placed", "executor,1:KILL"])

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from omlab.cluster import Cluster
-from tests.soak.combinations.plans import TIMINGS, BatchPlan, RoundPlan, Step, draw_round, named_round
+from tests.soak.combinations.plans import TIMINGS, BatchPlan, RoundPlan, Step, named_round
 from tests.soak.combinations.rounds import Round
 from tests.soak.combinations.stage import combinations_lab
 from tests.soak.combinations.tally import Tally
@@ -16,7 +16,15 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 TIMING = TIMINGS["short"]
-SEEDS = 1349, 2082, 3798, 7254
+JOBS = (
+    "consumers,fork-exec,signal,wide-checkpoint,counter,0.7:restart,1.2:point,1.8:move,4.5:crash,7.8:return",
+    "make,pipeline,stop-file,wide-checkpoint,1.5:crash,8.6:return",
+    "xargs,pipeline,stop-file,placed,asyncio,wide-checkpoint,0.4:point,2.4:move,4.9:crash,7.0:return",
+    "fork-pool,large-file,wide,unused-page,0.7:cut,6.4:return",
+    slow("fork-pool,turns-by-semaphore,wide,8:finish"),
+    slow("xargs,turns-by-file,placed,8:finish"),
+    pytest.param("xargs,sanitizer,stop-file,2:home,2.1:interrupt", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),
+)
 FINDERS = (
     "xargs,lockf,placed,5:busy,20:finish",
     "consumers,stop-file,wide,0:point,2:cut,2:finish,8:return",
@@ -84,14 +92,8 @@ def play(lab: Cluster, plan: RoundPlan) -> Tally:
     return played.tally
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_drawn_job_does_each_item_once(lab: Cluster, seed: int) -> None:
-    assert play(lab, draw_round(seed, TIMING, jobs=1, batches=0)).verdicts == {"right": 1}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", FINDERS)
-def test_a_job_that_has_found_a_fault_does_each_item_once(lab: Cluster, name: str) -> None:
+@pytest.mark.parametrize("name", [*JOBS, *map(slow, FINDERS)])
+def test_a_job_does_each_item_once(lab: Cluster, name: str) -> None:
     assert play(lab, named_round(name)).verdicts == {"right": 1}
 
 

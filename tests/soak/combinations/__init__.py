@@ -10,7 +10,8 @@ To add a mechanism, add an entry to one of these tables:
 
     who starts the workers         STARTERS in jobs/program/starters.py
     what they do with an item      TASKS in jobs/program/tasks.py
+    which real programs they run   TOOLS in jobs/program/tools.py
     which children they have       TREES in jobs/program/trees.py
     what is put before the job     LAUNCHERS in jobs/combination.py
-    what is done to a running job  EVENTS in jobs/events.py
+    what is done to a running job  EVENTS and SIGNALS in jobs/events.py
 """

@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
+from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from omlab.node import Node
 from tests.soak.combinations.jobs.combination import CHOICES
@@ -43,7 +44,13 @@ def main() -> int:
     reset_ignored_internal_signals()
     end = time.monotonic() + 60 * options.minutes
     in_time = itertools.takewhile(lambda _: time.monotonic() < end, plans)
-    return 0 if _play(in_time, min(options.hosts, rounds), timing, options.keep) else 1
+    total, failed = Tally.empty(), []
+    for number, (is_balanced, series) in enumerate(itertools.groupby(in_time, lambda one: one[1].is_balanced)):
+        hosts = 1 if is_balanced else min(options.hosts, rounds)
+        with combinations_lab(f"combos{os.getpid()}-{number}", hosts, timing, is_balanced=is_balanced) as cluster:
+            failed += _play(cluster, series, timing, total, options.keep)
+    print(f"{total}\nwrong rounds: {'; '.join(failed) or 'none'}")
+    return 0 if not failed and total.verdicts["right"] else 1
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -81,8 +88,12 @@ def _drawn(options: argparse.Namespace) -> Iterator[tuple[str, RoundPlan]]:
             yield name, plan
 
 
-def _play(plans: Iterator[tuple[str, RoundPlan]], hosts: int, timing: Timing, always_keep: bool) -> bool:
-    total, lock, is_ending = Tally.empty(), threading.Lock(), threading.Event()
+def _play(
+    cluster: Cluster, plans: Iterator[tuple[str, RoundPlan]], timing: Timing, total: Tally, always_keep: bool
+) -> list[str]:
+    """Adds to `total`, and returns the names of the wrong rounds."""
+    home, *others = cluster.nodes.values()
+    lock, is_ending = threading.Lock(), threading.Event()
     failed: list[str] = []
 
     def next_plan() -> tuple[str, RoundPlan] | None:
@@ -101,15 +112,13 @@ def _play(plans: Iterator[tuple[str, RoundPlan]], hosts: int, timing: Timing, al
                 failed.extend([name] * bool(wrong))
                 print(f"{time.strftime('%T')} {name}: {verdict}", *wrong, sep="\n  ", flush=True)
 
-    with combinations_lab(f"combos{os.getpid()}", hosts, timing) as cluster, ThreadPoolExecutor(hosts) as threads:
-        home, *others = cluster.nodes.values()
+    with ThreadPoolExecutor(len(others)) as threads:
         try:
             for lane in as_completed([threads.submit(keep_playing, home, host) for host in others]):
                 lane.result()
         finally:
             is_ending.set()
-    print(f"{total}\nwrong rounds: {'; '.join(failed) or 'none'}")
-    return not failed and total.verdicts["right"] > 0
+    return failed
 
 
 if __name__ == "__main__":

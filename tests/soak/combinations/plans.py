@@ -7,13 +7,15 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from tests.soak.combinations.batches.kinds import KINDS, WORKERS
-from tests.soak.combinations.jobs.combination import Combination, draw_combination
-from tests.soak.combinations.jobs.events import EVENTS
+from tests.soak.combinations.jobs.combination import BALANCED, Combination, draw_combination
+from tests.soak.combinations.jobs.events import EVENTS, SIGNALS
 from tests.support.placed_lab import PATIENT
 
 CUT_MIN_S = 2.0
 _OF_NODES = "cut", "crash", "return", "busy"
-JOB_ACTIONS = *_OF_NODES, "finish", *EVENTS
+JOB_ACTIONS = *_OF_NODES, "finish", *EVENTS, *SIGNALS
+_SERIES, _PLANNED_IN_SERIES = 25, 19
+"""The last seeds of each series are for the balancer.  They follow each other, since they need another cluster."""
 
 
 class Timing(NamedTuple):
@@ -44,7 +46,7 @@ class Step(NamedTuple):
     """Counted from the first output of the round's work, without the time that steps take."""
     action: str
     """Of the nodes: "cut", "crash", "return" after either, and "busy".  Of any work: "finish", which lets it end.  Of a
-    job: one of `EVENTS`.  Of a batch: "wc", "cp", "tail", "join".  Of its worker: "KILL", "TERM"."""
+    job: one of `EVENTS` or `SIGNALS`.  Of a batch: "wc", "cp", "tail", "join".  Of its worker: "KILL", "TERM"."""
     work: int = 0
     worker: str = "a"
 
@@ -53,6 +55,10 @@ class RoundPlan(NamedTuple):
     works: tuple[Combination | BatchPlan, ...]
     steps: tuple[Step, ...]
     """In the order of their times."""
+
+    @property
+    def is_balanced(self) -> bool:
+        return any(isinstance(work, Combination) and work.way == BALANCED for work in self.works)
 
     def steps_of(self, number: int) -> list[Step]:
         return [step for step in self.steps if step.work == number or step.action in _OF_NODES]
@@ -94,6 +100,8 @@ class _Outage(NamedTuple):
 def draw_round(seed: int, timing: Timing, jobs: int = 2, batches: int = 2) -> RoundPlan:
     """One or two outages of the host, with other steps before, during and between them."""
     rng = random.Random(seed)
+    if is_balanced := jobs > 0 and seed % _SERIES >= _PLANNED_IN_SERIES:
+        jobs, batches = 1, 0
     steps, outages, end_s = [], [], 0.0
     for _ in range(rng.choice((1, 2))):
         begin_s = end_s + rng.uniform(0.5, 14.0)
@@ -103,8 +111,9 @@ def draw_round(seed: int, timing: Timing, jobs: int = 2, batches: int = 2) -> Ro
         steps.append(Step(_draw_moment_s(rng, outages), "busy"))
     works: list[Combination | BatchPlan] = []
     for number in range(jobs):
-        works.append(draw_combination(rng))
+        works.append(draw_combination(rng, is_balanced=is_balanced))
         steps += _draw_job_steps(rng, number, outages)
+        steps += _draw_signal(rng, number, steps)
     for number in range(jobs, jobs + batches):
         works.append(batch := _draw_batch(rng))
         steps += _draw_batch_steps(rng, number, batch, outages)
@@ -121,6 +130,14 @@ def _draw_job_steps(rng: random.Random, number: int, outages: list[_Outage]) -> 
         yield from (Step(at_s, action, number) for at_s, action in zip(times_s, actions, strict=True))
     if rng.random() < 0.5:
         yield Step(outages[-1].begin_s + rng.uniform(-0.3, 1.0), "finish", number)
+
+
+def _draw_signal(rng: random.Random, number: int, steps: list[Step]) -> list[Step]:
+    """A third of the jobs get one.  Most come just after the beginning of another step, such as a move or a cut."""
+    if rng.random() > 1 / 3:
+        return []
+    other = rng.choice([step for step in steps if step.work == number or step.action in _OF_NODES])
+    return [Step(other.at_s + rng.uniform(0, rng.choice((0.5, 1.5, 6.0))), rng.choice(list(SIGNALS)), number)]
 
 
 def _draw_batch_steps(rng: random.Random, number: int, plan: BatchPlan, outages: list[_Outage]) -> Iterator[Step]:

@@ -11,6 +11,7 @@ import signal
 import subprocess
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from omlab.node_root import CHECKOUT, ORDINARY_HOME, ORDINARY_USER
 from omprotocol.errors import MosixError
 from tests.soak.combinations.batches.batch import RunningBatch
 from tests.soak.combinations.jobs.combination import Combination
+from tests.soak.combinations.jobs.events import SIGNALS
 from tests.soak.combinations.jobs.job import RunningJob
 from tests.soak.combinations.plans import BatchPlan, RoundPlan, Step, Timing
 from tests.soak.combinations.stage import PATIENCE_S, Stage
@@ -82,27 +84,40 @@ class Round:
             work.open_gate("go")
         for work in self._works:
             self._home.wait_for(work.has_output, "the first output", PATIENCE_S)
+        if self._plan.is_balanced:
+            self._take(Step(0.0, "move"))
 
     def _take_steps(self) -> None:
-        now_s = 0.0
-        for step in self._plan.steps:
+        """A signal does not wait for the end of the step before it, unless that is a restart."""
+        steps, now_s = list(self._plan.steps), 0.0
+        while steps:
+            step = steps.pop(0)
             time.sleep(step.at_s - now_s)
             now_s = step.at_s
-            self._stage.note(f"{step.at_s:.1f}:{step.action}")
-            match step.action:
-                case "cut" | "crash":
-                    self._begin_outage(step)
-                case "return":
-                    self._end_outage(step.at_s - self._outage.at_s)
-                case "busy":
-                    self.tally.events["busy"] += 1
-                    for node in (self._home, self._host):
-                        self._cleanup.enter_context(spinner := node.popen(_BUSY))
-                        self._cleanup.callback(spinner.wait)
-                case "finish":
-                    self._works[step.work].open_gate("end")
-                case _:
-                    self._works[step.work].take(step)
+            with ThreadPoolExecutor(1) as thread:
+                taken = thread.submit(self._take, step)
+                while steps and steps[0].action in SIGNALS and step.action != "restart":
+                    time.sleep(steps[0].at_s - now_s)
+                    now_s = steps[0].at_s
+                    self._take(steps.pop(0))
+                taken.result()
+
+    def _take(self, step: Step) -> None:
+        self._stage.note(f"{step.at_s:.1f}:{step.action}")
+        match step.action:
+            case "cut" | "crash":
+                self._begin_outage(step)
+            case "return":
+                self._end_outage(step.at_s - self._outage.at_s)
+            case "busy":
+                self.tally.events["busy"] += 1
+                for node in (self._home, self._host):
+                    self._cleanup.enter_context(spinner := node.popen(_BUSY))
+                    self._cleanup.callback(spinner.wait)
+            case "finish":
+                self._works[step.work].open_gate("end")
+            case _:
+                self._works[step.work].take(step)
 
     def _begin_outage(self, step: Step) -> None:
         self._outage = step
@@ -150,7 +165,7 @@ class Round:
 
     def _bodies(self) -> str:
         return self._host.run(
-            ["pgrep", "--uid", ORDINARY_USER, "--runstates", "DRSTt", "perl|python"], check=False
+            ["pgrep", "--uid", ORDINARY_USER, "--runstates", "DRSTt", "perl|python|sh|git|java"], check=False
         ).stdout
 
     def _judge(self) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -21,11 +22,13 @@ _FIRST_POLL_S, _LAST_POLL_S = 0.05, 1.0
 
 
 @contextlib.contextmanager
-def combinations_lab(name: str, hosts: int, timing: Timing) -> Iterator[Cluster]:
-    """Its first node is home.  Only the plans send processes away."""
-    with own_cluster(1 + hosts, name, start_daemon=False, real_time=True) as cluster:
+def combinations_lab(name: str, hosts: int, timing: Timing, *, is_balanced: bool = False) -> Iterator[Cluster]:
+    """Its first node is home.  Only the plans send processes away, unless `is_balanced`: then a node has one core."""
+    cpus = sorted(os.sched_getaffinity(0))
+    cores = [str(cpus[node % len(cpus)]) for node in range(1 + hosts)] if is_balanced else None
+    with own_cluster(1 + hosts, name, start_daemon=False, real_time=True, cores=cores) as cluster:
         for node in cluster.nodes.values():
-            configure(node, f'[balancing]\npolicy = "none"\n{timing.settings}')
+            configure(node, timing.settings + '[balancing]\npolicy = "none"\n' * (not is_balanced))
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         wait_until_placing(cluster.nodes[1])

@@ -18,12 +18,14 @@ LAUNCHERS = {
     "wide": AS_IF_WIDE,
     "wide-checkpoint": (*AS_IF_WIDE, "mosrun", "--checkpoint", CHECKPOINT),
 }
+BALANCED = "balanced"
+"""The way of a job that the real balancer moves and places.  Such a job has a cluster to itself."""
 CHOICES = {
     "starter": tuple(STARTERS),
     "task": tuple(TASKS),
     "tree": tuple(TREES),
     "ending": ENDINGS,
-    "way": ("moved", "placed"),
+    "way": ("moved", "placed", BALANCED),
     "caller": tuple(CALLERS),
     "launcher": tuple(LAUNCHERS),
     "memory": MEMORIES,
@@ -34,6 +36,7 @@ _WEIGHTS = {
     "own-file": 3,
     "lockf": 2,
     "fork-exec": 2,
+    "turns-by-semaphore": 2,
     "alone": 3,
     "script": 2,
     "wide": 2,
@@ -64,6 +67,12 @@ class Combination(NamedTuple):
         return chosen
 
     @property
+    def prefix(self) -> tuple[str, ...]:
+        """What is put before the job.  `mosrun --wide` has an effect only where the balancer runs."""
+        words = LAUNCHERS[self.launcher]
+        return ("mosrun", "--wide", *words[len(AS_IF_WIDE) :]) if words and self.way == BALANCED else words
+
+    @property
     def obstacle(self) -> str:
         """Why there is no such job, or ""."""
         starter, is_pipeline = STARTERS[self.starter], bool(TREES[self.tree].stages)
@@ -73,6 +82,12 @@ class Combination(NamedTuple):
             return f"the workers of {self.starter} are no commands, so they cannot be placed or begin a pipeline"
         if starter.starts_commands and self.memory != MEMORIES[0]:
             return "commands share no memory"
+        if TASKS[self.task].descriptors and not starter.passes_descriptors:
+            return f"the workers of {self.starter} inherit no descriptor"
+        if TASKS[self.task].needs_fork and starter.starts_commands:
+            return "commands inherit no semaphore"
+        if self.way == BALANCED and self.memory.endswith("counter"):
+            return "workers that count in shared memory stay at home"
         if is_pipeline and self.ending == "signal":
             return "the shell of a pipeline does not pass a signal on"
         if starter.starts_commands and (self.ending, self.way) == ("count", "moved"):
@@ -80,10 +95,11 @@ class Combination(NamedTuple):
         return ""
 
 
-def draw_combination(rng: random.Random) -> Combination:
+def draw_combination(rng: random.Random, *, is_balanced: bool) -> Combination:
     def draw(words: tuple[str, ...]) -> str:
         return rng.choices(words, [_WEIGHTS.get(word, 1) for word in words])[0]
 
-    while (drawn := Combination(**{key: draw(words) for key, words in CHOICES.items()})).obstacle:
+    choices = {**CHOICES, "way": tuple(way for way in CHOICES["way"] if (way == BALANCED) == is_balanced)}
+    while (drawn := Combination(**{key: draw(words) for key, words in choices.items()})).obstacle:
         pass
     return drawn

@@ -15,8 +15,8 @@ from pathlib import Path
 from omlab.node_root import ORDINARY_UID, ORDINARY_USER
 from omlab.process import NodeProcess
 from tests.soak.combinations.jobs.bystander import Bystander
-from tests.soak.combinations.jobs.combination import LAUNCHERS, Combination
-from tests.soak.combinations.jobs.events import EVENTS, move
+from tests.soak.combinations.jobs.combination import BALANCED, Combination
+from tests.soak.combinations.jobs.events import EVENTS, SIGNALS, move
 from tests.soak.combinations.jobs.oracle import Outcome, differences
 from tests.soak.combinations.jobs.program.starters import WORKERS, Order, worker_pids
 from tests.soak.combinations.jobs.program.tasks import TASKS, lines_of
@@ -28,14 +28,19 @@ from tests.support.fault_lab import PYTHON
 from tests.support.placed_lab import send_signal
 
 _STUCK_AFTER_S = 5.0
-"""How long a job that has lost a worker is given to end by itself."""
+"""How long a job that has lost a worker, or got a signal, is given to end by itself."""
 
 
 class RunningJob(Work):
     def __init__(self, stage: Stage, top: str, plan: Combination) -> None:
         super().__init__(stage, top)
         self._plan, self._directory = plan, top
+        self.is_balanced = plan.way == BALANCED
+        if self.is_balanced:
+            self.open_gate("compute")
         self._crashed: set[int] = set()
+        self._signalled: list[int] | None = None
+        """After a signal, the workers that it must end."""
         self._stuck_at: float | None = None
         shutil.copytree(Path(__file__).with_name("program"), self.top / "program")
         for name in ("workers", "shared"):
@@ -46,7 +51,7 @@ class RunningJob(Work):
         self._in_tmp = stage.home.path_of(f"/tmp/bystander-{self.top.parent.name}-{self.top.name}")
         prefix = f"mosrun -F -{stage.host.number}" if plan.way == "placed" else ""
         order = Order(plan.starter, plan.task, plan.tree, plan.ending, plan.caller, plan.memory, prefix)
-        self._process = self._start(*LAUNCHERS[plan.launcher], PYTHON, "-m", "program.starters", *order)
+        self._process = self._start(*plan.prefix, PYTHON, "-m", "program.starters", *order)
         self.pid = self._process.pid
         self.bystander = Bystander((ORDINARY_UID, ORDINARY_UID), self.top / "bystander", self._in_tmp)
 
@@ -71,7 +76,29 @@ class RunningJob(Work):
         self.stage.until(lambda: len(self._done()) > progress or self.is_over(), "the restarted job")
 
     def workers(self) -> dict[int, str]:
-        return {pid: self._plan.way for pid in worker_pids(self.top) if self.stage.is_alive(pid)}
+        """The balancer may choose any process of the job."""
+        pids = self._processes() if self.is_balanced else worker_pids(self.top)
+        return {pid: self._plan.way for pid in pids if self.stage.is_alive(pid)}
+
+    def ready_workers(self) -> list[int]:
+        ready = [pid for pid in worker_pids(self.top) if (self.top / f"workers/{pid}/ready").exists()]
+        return list(filter(self.stage.is_alive, ready))
+
+    def process_groups(self) -> set[int]:
+        groups = set()
+        for pid in self._processes():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+                groups.add(int(self.stage.home.path_of(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[2]))
+        return groups
+
+    def note_signal(self, workers: list[int]) -> None:
+        self._signalled = workers
+        self.stage.signalled.update(workers)
+
+    def open_gate(self, name: str) -> None:
+        """After a signal "end" stays shut, or a worker that the signal has missed would end all the same."""
+        if name != "end" or self._signalled is None:
+            super().open_gate(name)
 
     def has_started(self) -> bool:
         return len(list(self.top.glob("workers/*/ready"))) > WORKERS or self.is_over()
@@ -84,25 +111,27 @@ class RunningJob(Work):
         return bool(self._done()) or self.is_over()
 
     def take(self, step: Step) -> None:
-        self.bystander.work()
-        if not self.has_ended() and not self._lost():
-            self._crashed.intersection_update(self.away())  # a crash does not explain the loss of a recovered worker
-            has_effect = EVENTS[step.action](self)
+        if step.action not in SIGNALS:  # which come from another thread
+            self.bystander.work()
+        if not self.has_ended() and not self._lost() and self._signalled is None:
+            if step.action in EVENTS:  # a crash does not explain the loss of a recovered worker
+                self._crashed.intersection_update(self.away())
+            has_effect = (EVENTS | SIGNALS)[step.action](self)
             self.stage.tally.events[step.action + " in vain" * (not has_effect)] += 1
             self.counts |= bool(self.away())
 
     def note_crash(self) -> None:
-        self._crashed.update(self.workers() if self._plan.way == "placed" else self.away())
+        self._crashed.update(self.away() if self._plan.way == "moved" else self.workers())
 
     def crashed(self) -> set[int]:
         return self._crashed
 
     def was_killed(self, pid: int) -> bool:
-        return pid in self._lost()
+        return pid in self._lost() or self._signalled is not None
 
     def is_over(self) -> bool:
-        """A lost worker can leave its pool stuck, or its lock file behind.  Its user then kills the job."""
-        if self._lost():
+        """A dead worker can leave its pool stuck, or its lock file behind.  Its user then kills the job."""
+        if self._lost() if self._signalled is None else not any(map(self.stage.is_alive, self._signalled)):
             self._stuck_at = self._stuck_at or time.monotonic() + _STUCK_AFTER_S
             if time.monotonic() > self._stuck_at:
                 self._kill()
@@ -116,7 +145,8 @@ class RunningJob(Work):
 
     def _lost(self) -> frozenset[int]:
         reported = map(int, re.findall(r"process\.lost pid=(\d+)", self.stage.log(self.stage.home)))
-        return frozenset({*reported, *self.stage.given_up}.intersection(worker_pids(self.top)))
+        lost = frozenset({*reported, *self.stage.given_up})
+        return lost if self.is_balanced else lost.intersection(worker_pids(self.top))
 
     def _done(self) -> list[str]:
         return lines_of("done", self.top) + lines_of("workers/*/done", self.top)
@@ -124,7 +154,7 @@ class RunningJob(Work):
     def differences(self) -> list[str]:
         with tempfile.TemporaryDirectory() as copy:  # SQLite cannot follow a path into a node
             for name in ("workers", "shared"):
-                shutil.copytree(self.top / name, Path(copy, name))
+                shutil.copytree(self.top / name, Path(copy, name), symlinks=True)
             found = TASKS[self._plan.task].found(Path(copy))
         copied = [line for path in self.top.glob(f"workers/*/{COPY}") for line in _unpacked(path)]
         outcome = Outcome(
@@ -135,16 +165,22 @@ class RunningJob(Work):
             self.messages(),
             self._lost(),
             frozenset(self._crashed),
+            self._signalled is not None,
         )
         return differences(outcome) + self.bystander.differences()
 
-    def _kill(self) -> None:
-        """Finds the processes by their directory, since a restart changes their session."""
-        home = self.stage.home
+    def _processes(self) -> list[int]:
+        """Finds them by their directory, since a restart changes their session."""
+        home, found = self.stage.home, []
         for pid in home.processes():
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
                 if home.path_of(f"/proc/{pid}/cwd").readlink().is_relative_to(self._directory):
-                    send_signal(home, pid, signal.SIGKILL)
+                    found.append(pid)
+        return found
+
+    def _kill(self) -> None:
+        for pid in self._processes():
+            send_signal(self.stage.home, pid, signal.SIGKILL)
 
     def close(self) -> None:
         self._kill()

@@ -27,13 +27,15 @@ class Outcome(NamedTuple):
     """The workers of which openMosix has said that they cannot go on."""
     crashed: frozenset[int] = frozenset()
     """The workers that may have been on a host when it crashed."""
+    is_signalled: bool = False
+    """Whether its user has interrupted or killed it, or one of its workers."""
 
 
 def differences(outcome: Outcome) -> list[str]:
     """What is wrong; empty if all is right.
 
-    Only a crash may lose a worker.  The job may then fail, with items that it has not reported.  Even so, what it has
-    reported must be there, and nothing twice.
+    Only a crash may lose a worker.  Then, and after a signal, the job may fail, with items that it has not reported.
+    Even so, what it has reported must be there, and nothing twice.
     """
     done, found = Counter(outcome.done), Counter(outcome.found)
     wrong = _some("workers were lost without a crash", map(str, outcome.lost - outcome.crashed))
@@ -41,7 +43,7 @@ def differences(outcome: Outcome) -> list[str]:
     wrong += _some("items are repeated", _repeated(outcome.found))
     wrong += _some("rows are damaged", (repr(row) for row in found if not _ITEM.fullmatch(row)))
     wrong += _some("copies are repeated", _repeated(outcome.copied or ()))
-    if outcome.lost and outcome.status:
+    if outcome.is_signalled or (outcome.lost and outcome.status):
         return wrong
     if outcome.status:
         wrong.append(f"nothing explains its status {outcome.status}")

@@ -54,6 +54,7 @@ class Starter(NamedTuple):
     endings: tuple[str, ...] = ENDINGS
     starts_commands: bool = False
     """Only a command can be placed, or begin a pipeline."""
+    passes_descriptors: bool = True
 
 
 def worker_pids(top: Path) -> list[int]:
@@ -79,7 +80,9 @@ def _commands(script: str) -> Starter:
         Path("worker.sh").write_text(f"mkdir workers/$$ && exec {order.prefix} {command}\n")
         while not is_open("end"):
             count = 2 * WORKERS if order.ending == "count" else WORKERS
-            with subprocess.Popen(["sh", "-c", script, "sh", str(count)]) as starter:
+            with subprocess.Popen(
+                ["sh", "-c", script, "sh", str(count)], pass_fds=TASKS[order.task].descriptors
+            ) as starter:
                 if order.ending != "count":
                     wait_at("end")
                     _stop_workers(order)
@@ -179,8 +182,8 @@ STARTERS = {
     "xargs": _commands(f"seq $1 | xargs -P {WORKERS} -n 1 sh worker.sh"),
     "make": _commands(f"echo $(seq $1) ': ; @sh worker.sh' > Makefile; make -s -j {WORKERS} $(seq $1)"),
     "fork-pool": Starter(functools.partial(_pool, "fork"), ("count",)),
-    "spawn-pool": Starter(functools.partial(_pool, "spawn"), ("count",)),
-    "forkserver-pool": Starter(functools.partial(_pool, "forkserver"), ("count",)),
+    "spawn-pool": Starter(functools.partial(_pool, "spawn"), ("count",), passes_descriptors=False),
+    "forkserver-pool": Starter(functools.partial(_pool, "forkserver"), ("count",), passes_descriptors=False),
     "executor": Starter(_executor, ("count",)),
     "consumers": Starter(_consumers),
 }
@@ -199,9 +202,10 @@ CALLERS = {"script": _start, "asyncio": lambda order: asyncio.run(_start_in_loop
 
 
 def main(order: Order) -> None:
-    TASKS[order.task].prepare()
+    (task := TASKS[order.task]).prepare()
     os.mkdir(f"workers/{HOME}")
-    with subprocess.Popen([*_WORKER_COMMAND, HOME, order.task, "alone", "stop-file", str(order.pause_s)]) as at_home:
+    arguments = HOME, "own-file" if task.needs_fork else order.task, "alone", "stop-file", str(order.pause_s)
+    with subprocess.Popen([*_WORKER_COMMAND, *arguments], pass_fds=task.descriptors) as at_home:
         try:
             CALLERS[order.caller](order)
         finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import functools
+import multiprocessing
 import os
 import sqlite3
 import subprocess
@@ -13,6 +14,9 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
+
+from . import turns
+from .tools import TOOLS, passing, preparing
 
 _TABLE, _LOCK, _DATABASE = "shared/table", "shared/lock", "shared/items.db"
 _FOR_EVER_S = 3600
@@ -30,6 +34,10 @@ class Task(NamedTuple):
     """Takes the job's directory."""
     prepare: Callable[[], object] = lambda: None
     """Runs once, before any worker starts."""
+    descriptors: tuple[int, ...] = ()
+    """What `prepare` has opened, and the workers inherit."""
+    needs_fork: bool = False
+    """Whether they also inherit an object of Python.  The process at home then writes its own file instead."""
 
 
 @functools.cache
@@ -72,7 +80,7 @@ def _flock_of_another_file(_: object) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _lock_file(_: BinaryIO) -> Iterator[None]:
+def _lock_file(_: object) -> Iterator[None]:
     while True:
         try:
             Path(_LOCK).touch(exist_ok=False)
@@ -81,6 +89,27 @@ def _lock_file(_: BinaryIO) -> Iterator[None]:
             time.sleep(0.05)
     yield
     os.unlink(_LOCK)
+
+
+@functools.cache
+def _semaphore() -> contextlib.AbstractContextManager[object]:
+    return multiprocessing.get_context("fork").Lock()
+
+
+def _taking_turns(locked: Callable[[], contextlib.AbstractContextManager[object]], *, needs_fork: bool = False) -> Task:
+    def prepare() -> None:
+        turns.prepare()
+        with locked():  # the first use makes the lock
+            pass
+
+    def take(_: Path, line: bytes) -> None:
+        with locked():
+            turns.take(line)
+
+    def found(top: Path) -> list[str]:
+        return lines_of(turns.ROWS, top) + lines_of("workers/*/rows", top)
+
+    return Task(take, found, prepare, (turns.DESCRIPTOR,), needs_fork)
 
 
 def _rename_into_place(own: Path, line: bytes) -> None:
@@ -147,4 +176,8 @@ TASKS = {
     "temporary": Task(_through_temporary_file),
     "vfork-exec": Task(_through_program),
     "fork-exec": Task(functools.partial(_through_program, before_exec=os.setsid)),
+    "turns-by-flock": _taking_turns(functools.partial(_flock_of_another_file, None)),
+    "turns-by-file": _taking_turns(functools.partial(_lock_file, None)),
+    "turns-by-semaphore": _taking_turns(_semaphore, needs_fork=True),
+    **{name: Task(passing(tool, _write_own_file), prepare=preparing(tool)) for name, tool in TOOLS.items()},
 }

@@ -30,6 +30,12 @@ def wait_at(gate: str) -> None:
         time.sleep(POLL_S)
 
 
+def _compute(seconds: float) -> None:
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        sum(range(10_000))
+
+
 def say_done(folder: Path, items: list[str]) -> None:
     with open(folder / "done", "a") as done:
         done.write("".join(f"{item}\n" for item in items))
@@ -41,11 +47,13 @@ class Worker:
         self.own = Path("workers", name)
         self._task, self._tree, self._ending = TASKS[task], TREES[tree], ending
         self._is_signalled, self._recalls = False, 0
+        self._pause = _compute if is_open("compute") and name != HOME else time.sleep
         self._child = None
         if self._tree.child:
             self._child = subprocess.Popen(self._tree.child, shell=True, stdin=subprocess.PIPE, cwd=self.own)
         if ending == "signal":
             signal.signal(signal.SIGUSR1, self._note_signal)
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # asyncio and executors would catch it
         (self.own / "ready").touch()
 
     def _note_signal(self, *_: object) -> None:
@@ -55,7 +63,7 @@ class Worker:
         return is_open("stop") if self._ending == "stop-file" else self._is_signalled
 
     def do(self, item: str, pause_s: float = PAUSE_S) -> None:
-        time.sleep(pause_s)
+        self._pause(pause_s)
         if is_open(f"recall-{self.own.name}-{self._recalls}"):
             self._recalls += 1
             socket.if_nameindex()  # only home can answer

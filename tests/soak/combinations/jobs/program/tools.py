@@ -1,0 +1,52 @@
+"""Real programs through which a worker passes an item.  They run in the job's directory."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+_ECHO_C = "int puts(const char *); int main(int count, char **words) { return puts(words[1]) < 0; }"
+_ECHO_JAVA = "class Echo { public static void main(String[] words) { System.out.println(words[0]); } }"
+_GIT = "git -C shared/repository -c user.name=worker -c user.email=worker@localhost"
+
+
+class Tool(NamedTuple):
+    script: str
+    """For bash.  $1 is the worker's own folder and $2 the item, which it prints."""
+    preparation: str = ":"
+
+
+TOOLS = {
+    "sanitizer": Tool('./checked "$2"', f"echo '{_ECHO_C}' | gcc -fsanitize=address,undefined -xc - -o checked"),
+    "compiler": Tool(
+        """cd "$1"; echo 'int puts(const char *); int main(void) { return puts(ITEM) < 0; }' > item.c
+        gcc -O1 -DITEM="\\"$2\\"" -c item.c; gcc item.o -o item; ./item"""
+    ),
+    "java": Tool('java -XX:TieredStopAtLevel=1 -cp . Echo "$2"', f"echo '{_ECHO_JAVA}' > Echo.java; javac Echo.java"),
+    "git": Tool(
+        f"""exec 3>> shared/lock; flock 3; echo "$2" >> shared/repository/items
+        {_GIT} add items; {_GIT} commit -qm "$2"; {_GIT} fsck --no-dangling; {_GIT} show HEAD:items | tail -n 1""",
+        "git init -q shared/repository",
+    ),
+    "steps": Tool(
+        """scratch=$(mktemp -d); trap 'rm -r "$scratch"' EXIT
+        { seq 2000; echo "$2"; } | sort | gzip > "$scratch/sorted.gz" & wait $!
+        tar -C "$scratch" -cf "$1/new.tar" sorted.gz; flock shared/lock mv "$1/new.tar" "$1/all.tar"
+        tar -xOf "$1/all.tar" | zcat | grep -v '^[0-9]*$'"""
+    ),
+}
+
+
+def _run(script: str, *arguments: str | bytes | Path) -> bytes:
+    return subprocess.check_output(["bash", "-eo", "pipefail", "-c", script, "bash", *arguments])
+
+
+def passing(tool: Tool, write: Callable[[Path, bytes], object]) -> Callable[[Path, bytes], object]:
+    """A task that has `write` note what the tool makes of the item."""
+    return lambda own, line: write(own, _run(tool.script, own, line.strip()))
+
+
+def preparing(tool: Tool) -> Callable[[], object]:
+    return lambda: _run(tool.preparation)
