@@ -11,10 +11,12 @@ import math
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
 from balancer.hysteresis import may_return, residence_left_s
 from balancer.memory import MB, fits, room_needed
-from balancer.reasons import NotMoved
+from balancer.reasons import NotMoved, Unfit
 from omprotocol.reason import reworded
 
 LOCKED = NotMoved.LOCKED()
+_NOT_ALLOWED, _LACKS_INSTRUCTION = Unfit.NODE_NOT_ALLOWED(), Unfit.NODE_LACKS_INSTRUCTION()
+_LACKS_MEMORY, _JUST_LEFT = Unfit.NODE_LACKS_MEMORY(), Unfit.NODE_JUST_LEFT()
 
 
 def process_reason(process: ProcessFacts, own: OwnFacts, cost_s: float, limits: Limits) -> str:
@@ -38,11 +40,12 @@ def process_reason(process: ProcessFacts, own: OwnFacts, cost_s: float, limits: 
 def peer_reason(peer: PeerFacts, limits: Limits) -> str:
     """Why no process goes to this node; empty when it may."""
     if peer.distrust:
-        return "distrusted: " + peer.distrust
+        return Unfit.NODE_DISTRUSTED(why=peer.distrust)
     if peer.refuses:
-        return peer.refuses
+        is_closed = peer.refuses != peer.incompatible
+        return Unfit.NODE_CLOSED(why=peer.refuses) if is_closed else Unfit.NODE_INCOMPATIBLE(incompatible=peer.refuses)
     if peer.age_s > limits.stale_s:
-        return f"last heard of {peer.age_s:.0f} s ago"
+        return Unfit.NODE_NOT_HEARD(age_s=f"{peer.age_s:.0f}")
     return ""
 
 
@@ -61,17 +64,17 @@ def pair_reason(
     swap) it need not fit into the target's free memory.
     """
     if process.allowed is not None and peer.node not in process.allowed:
-        return "not among the nodes its user allowed"
+        return _NOT_ALLOWED
     if peer.node in process.avoided:
-        return "it lacks an instruction that the process uses"
+        return _LACKS_INSTRUCTION
     if peer.incompatible and peer.node != process.home and peer.node not in process.also_allowed:
-        return peer.incompatible
+        return Unfit.NODE_INCOMPATIBLE(incompatible=peer.incompatible)
     if not emergency and process.asked_cpus > math.ceil(peer.cpus):
-        return f"it has fewer than the {process.asked_cpus} processors that the job has asked for"
+        return Unfit.NODE_LACKS_ASKED_CPUS(cpus=process.asked_cpus)
     size = room_needed(process.rss_bytes, process.soon_bytes, emergency=emergency, asked_bytes=process.asked_bytes)
     if not fits(size, peer.mem_free, peer.mem_total) and not (paging and size <= peer.mem_total):
-        asked = f" for the {size / MB:.0f} MB that the job has asked for" if size == process.asked_bytes > 0 else ""
-        return f"too little memory free{asked}"
+        is_asked = size == process.asked_bytes > 0
+        return Unfit.NODE_LACKS_ASKED_MEMORY(size_mb=f"{size / MB:.0f}") if is_asked else _LACKS_MEMORY
     if not emergency and not may_return(process, peer.node, nodes, limits):
-        return "the process was there a moment ago"
+        return _JUST_LEFT
     return ""

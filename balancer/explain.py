@@ -13,10 +13,11 @@ from balancer.decide import Decision, choose
 from balancer.facts import Choice, Hold, MoveTo, PeerFacts, ProcessFacts, Stay, View
 from balancer.memory import MB
 from balancer.prospect import ENDS_SOON, ends_soon
-from balancer.reasons import NotMoved
+from balancer.reasons import NotMoved, Unfit
 from balancer.ring import MoveOutcome
 from balancer.speed import STANDARD_SPEED
 from balancer.trace import Term, Trace
+from omprotocol.reason import Reason
 
 _NODES_NAMED = 3
 
@@ -111,10 +112,13 @@ def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:
     if not all(reasons.values()):
         return ""
     named = [f"node {number}: {reason}" for number, reason in sorted(reasons.items())]
-    if node is not None:
-        return NotMoved.NODE_UNFIT(node=node, why=reasons[node])
     more = f"; and {len(named) - _NODES_NAMED} more" if len(named) > _NODES_NAMED else ""
-    return NotMoved.NODES_UNFIT(why="; ".join(named[:_NODES_NAMED]) + more)
+    if node is None:
+        why = NotMoved.NODES_UNFIT(why="; ".join(named[:_NODES_NAMED]) + more)
+    else:
+        why = NotMoved.NODE_UNFIT(node=node, why=str(reasons[node]))
+    easiest = next(one for one in Unfit if one.is_among(reasons.values()))
+    return Reason(why, why.code, why.details, advice=easiest.advice)
 
 
 def _own_line(decision: Decision) -> str:

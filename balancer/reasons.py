@@ -14,6 +14,9 @@ FEWER_CALLS: Final = "Let it compute more for each time that it uses a file, a p
 MORE_AT_ONCE: Final = "Run more of them at once."
 FEWER_AT_ONCE: Final = "Run fewer of them at once."
 CLUSTER_FULL: Final = "Nothing would help, short of more or faster nodes."
+MORE_NODES: Final = "Allow it more nodes. If only those have AVX-512, start it with mosrun --portable."
+PORTABLE_BUILD: Final = "Build it for a processor that all nodes have, or start it with mosrun --portable."
+FREE_MEMORY: Final = "Free some memory on the other nodes."
 ADMINISTRATOR: Final = "Only an administrator can change that."
 DOCTOR: Final = "Ask an administrator to run mosctl doctor."
 
@@ -69,6 +72,7 @@ class NotMoved(Catalog):
     OTHER_CHOSEN = "process {pid} {action} ({why})", PASSING
     NO_LOADS = "no other node reports its load", DOCTOR
     NODE_SILENT = "node {node} is down or does not report its load", DOCTOR
+    # `explain` gives these two the advice of an `Unfit`.
     NODE_UNFIT = "node {node}: {why}", DOCTOR
     NODES_UNFIT = "no other node can take it ({why})", DOCTOR
     NODES_REFUSED = "{refusals}", PASSING
@@ -80,6 +84,28 @@ class NotMoved(Catalog):
     NONE_DUE = "no process has run for a second since it was last considered", MORE_WORK
     BEST_HERE = "the process chosen is best off here", CLUSTER_FULL
     NO_LOWER_COST = "no move lowers the sum of the opportunity costs", CLUSTER_FULL
+
+
+@enum.unique
+class Unfit(Catalog):
+    """The reasons for which a node cannot take a process.  Those that its user can remove come first."""
+
+    NODE_NOT_ALLOWED = "not among the nodes its user allowed", MORE_NODES
+    NODE_LACKS_INSTRUCTION = "it lacks an instruction that the process uses", PORTABLE_BUILD
+    NODE_LACKS_ASKED_CPUS = (
+        "it has fewer than the {cpus} processors that the job has asked for",
+        "Ask for fewer processors for each job.",
+    )
+    NODE_LACKS_ASKED_MEMORY = (
+        "too little memory free for the {size_mb} MB that the job has asked for",
+        "Ask for less memory for each job, or free some on the other nodes.",
+    )
+    NODE_LACKS_MEMORY = "too little memory free", FREE_MEMORY
+    NODE_JUST_LEFT = "the process was there a moment ago", PASSING
+    NODE_CLOSED = "{why}", "Wait until that node takes guests again. mosctl nodes shows its state."
+    NODE_INCOMPATIBLE = "{incompatible}", DOCTOR
+    NODE_DISTRUSTED = "distrusted: {why}", DOCTOR
+    NODE_NOT_HEARD = "last heard of {age_s} s ago", DOCTOR
 
 
 @enum.unique
@@ -118,12 +144,9 @@ class StartsHere(Catalog):
     NO_HOSTS_NOW = "no other node accepts programs", DOCTOR
 
     # These follow "each other node".
-    HOSTS_NOT_ALLOWED = (
-        "was not among those that it may use",
-        "Allow it more nodes. If only those have AVX-512, start it with mosrun --portable.",
-    )
+    HOSTS_NOT_ALLOWED = "was not among those that it may use", MORE_NODES
     HOSTS_FAILED = "had just failed to start a program", DOCTOR
-    HOSTS_LACK_MEMORY = "had too little free memory for it", "Free some memory on the other nodes."
+    HOSTS_LACK_MEMORY = "had too little free memory for it", FREE_MEMORY
     HOSTS_BUSY = "was too busy or too slow", CLUSTER_FULL
 
     NOT_LEARNED = "it used too little CPU time for a move, and was not known to be worth starting elsewhere", MORE_WORK

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from migrated.core.reasons.released import from_text
-from migrated.core.reasons.staying import LASTING
+from migrated.core.reasons.staying import EXPLAINING, LASTING
 from omprotocol.reason import NO_REASON, Reason
 
 _SHOWN = 4
@@ -30,8 +30,12 @@ def distinct(reasons: Iterable[Reason]) -> list[Reason]:
 
 
 def decisive(reasons: Sequence[Reason]) -> Reason:
-    """The reason whose advice is given.  Advice about another would be in vain while a lasting one remains."""
-    return next((reason for reason in reasons if reason.code in LASTING), reasons[0])
+    """The reason whose advice is given.  Advice about another would be in vain while a lasting one remains.
+
+    A later reason may also say what prevents the first one.
+    """
+    overruling = (reason for codes in (LASTING, EXPLAINING) for reason in reasons if reason.code in codes)
+    return next(overruling, reasons[0])
 
 
 def listed(reasons: Sequence[str]) -> Reason:

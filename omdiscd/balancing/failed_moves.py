@@ -15,6 +15,7 @@ from typing import Final
 from balancer.reasons import NotMoved
 from migrated.core.reasons.released import causes_of
 from migrated.core.reasons.staying import TRANSIENT
+from migrated.core.refusals import listed
 from omprotocol.reason import Reason
 
 LONGEST_PAUSE_S: Final = 3600.0
@@ -45,8 +46,7 @@ class FailedMoves:
         count = self._known[pid].count if pid in self._known else 0
         tries = _TRIES.get(code) if program is not None else None
         pause_s = self._pause_s
-        causes = [reason] if isinstance(reason, Reason) else causes_of(reason)
-        if tries is not None and not any(cause.code in TRANSIENT for cause in causes):
+        if tries is not None and not any(cause.code in TRANSIENT for cause in _causes(reason)):
             count += 1
             if count >= tries:
                 pause_s = min(pause_s * 2 ** min(count, 16), LONGEST_PAUSE_S) if is_guest else math.inf
@@ -58,7 +58,8 @@ class FailedMoves:
         if failure is None or now >= failure.until_s:
             return ""
         when = "and is not tried again" if failure.until_s == math.inf else "a moment ago"
-        return NotMoved.MOVE_FAILED(when=when, error=str(failure.reason))
+        why = NotMoved.MOVE_FAILED(when=when, error=str(failure.reason))
+        return Reason(why, why.code, why.details, advice=listed(_causes(failure.reason)).advice or why.advice)
 
     def forget_changed(self, program_of: Callable[[int], Hashable | None], now: float) -> None:
         """Forget the processes that have ended, for which `program_of` gives None, or that run another program."""
@@ -67,3 +68,7 @@ class FailedMoves:
             for pid, one in self._known.items()
             if (one.count or now < one.until_s) and program_of(pid) == one.program
         }
+
+
+def _causes(reason: str) -> list[Reason]:
+    return [reason] if isinstance(reason, Reason) else causes_of(reason)

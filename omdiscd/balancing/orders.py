@@ -146,7 +146,8 @@ class Orders:
             reason = str(error) or type(error).__name__
             code, causes = (error.code, error.causes) if isinstance(error, MosixError) else ("", [])
             if code != "cancelled":
-                self._facts.refused(pid, Reason(reason, causes[0].code) if causes else reason, time.monotonic(), code)
+                why = Reason(reason, causes[0].code, advice=causes[0].advice) if causes else reason
+                self._facts.refused(pid, why, time.monotonic(), code)
         self._in_precopy.discard(pid)
         log.info("balancer.move", extra={"pid": pid, "node": command.node, "why": command.why, "failed": reason})
         self._feed(

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, NOT_NEEDED, PASSING, NotMoved
+from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, NOT_NEEDED, PASSING, PORTABLE_BUILD, NotMoved
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
@@ -37,7 +37,7 @@ _AFTER_RECALL: Final = {
     Cause.HPC_TREE: "Read the hpc tree before the job, and pass the result on.",
     Cause.CLUSTER_FILES: "Copy its files from /mfs before the job.",
     Cause.MEMORY: FEWER_AT_ONCE,
-    Cause.INSTRUCTION: "Build it for a processor that all nodes have, or start it with mosrun --portable.",
+    Cause.INSTRUCTION: PORTABLE_BUILD,
     Cause.NATIVE: "Name the processor instead, as in -march=x86-64-v3.",
     Cause.PROGRAM_32_BIT: "Use a 64-bit build of that program.",
     Cause.WORKERS: "Nothing needs to be done: its processes can now leave one by one.",

@@ -282,6 +282,8 @@ class Why(Catalog):
 
 LASTING: Final = frozenset(why.code for why in Why if why.advice == _START_THERE)
 """The codes of reasons that nothing but a new start of the program removes."""
+EXPLAINING: Final = frozenset({Why.MPI_RANK.code})
+"""The codes of reasons that only accompany another one, and whose advice removes that."""
 TRANSIENT: Final = frozenset(
     why.code
     for why in (

@@ -16,6 +16,7 @@ from balancer.migration_cost import MoveCost
 from balancer.policies import POLICIES, policy_named
 from balancer.ring import DecisionRing, load_dump
 from balancer.simulate.main import main as omsim
+from omprotocol.reason import as_reason
 
 GB = 1e9
 
@@ -151,6 +152,21 @@ def test_a_distrusted_node_gets_nothing_and_explain_says_why(changes: dict[str, 
     assert any(words in line for line in explain(decision, 11, 2).lines)
     assert words in explain(decision, 11, 2).summary
     assert words in explain(decision, 11).summary
+
+
+@pytest.mark.parametrize(
+    ("changes", "node_changes", "advice"),
+    [
+        ({"allowed": frozenset({7})}, {}, "Allow it more nodes"),
+        ({"rss_bytes": 3.5 * GB}, {}, "Free some memory"),
+        ({}, {"refuses": "is being emptied"}, "Wait until"),
+        ({}, {"refuses": "another kernel", "incompatible": "another kernel"}, "Ask an administrator"),
+    ],
+)
+def test_the_advice_is_for_the_node_whose_cause_is_easiest_to_remove(changes, node_changes, advice) -> None:
+    peers = peer(2, age_s=99.0), peer(3, **node_changes)
+    decision = decide(view(process(10, **changes), load=3.0, peers=peers), 5.0, 1)
+    assert as_reason(explain(decision, 10).reason).advice.startswith(advice)
 
 
 def test_stay_lstay_and_a_move_under_way() -> None:

@@ -2,16 +2,18 @@
 
 import pytest
 
-from balancer.reasons import NotMoved, RanSlower, StartsHere
+from balancer.reasons import DOCTOR, NotMoved, RanSlower, StartsHere, Unfit
 from balancer.starts.lifetimes import Executable, Lifetimes, PlacedRun
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
+from migrated.core.refusals import listed
+from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.following.advice import CHANGE_PROGRAM, UNEXPLAINED, with_advice
 from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.reason import HOME_HAD_ROOM, Reason
 
-OF_THE_BALANCER = [*NotMoved, *RanSlower, *StartsHere]
+OF_THE_BALANCER = [*NotMoved, *RanSlower, *StartsHere, *Unfit]
 
 
 def test_every_reason_of_the_balancer_has_advice_and_a_code_of_its_own() -> None:
@@ -60,3 +62,14 @@ def test_the_advice_against_shared_memory_spreads_the_work_whether_a_run_stayed_
     recalled = with_advice(RecallOrder("words", 7, Cause.SHARED_MEMORY).reason)
     assert with_advice(Why.SHARED_MEMORY()).advice == recalled.advice
     assert "return results through the pool" in recalled.advice
+
+
+def test_a_rank_that_shares_memory_is_told_only_of_mosrun():
+    assert with_advice(listed([Why.SHARED_MEMORY(), Why.MPI_RANK()])).advice == Why.MPI_RANK.advice
+
+
+@pytest.mark.parametrize(("error", "advice"), [(Why.SECCOMP(), Why.SECCOMP.advice), ("words", DOCTOR)])
+def test_a_failed_move_has_the_advice_of_its_cause(error, advice):
+    failed = FailedMoves(10.0)
+    failed.note(7, "job", error, "unmovable", 0.0, is_guest=False)
+    assert with_advice(failed.veto(7, 1.0)).advice == advice
