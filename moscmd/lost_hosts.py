@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import threading
-from collections.abc import Callable, Iterator
+import time
 from pathlib import Path
 
 from moscmd.process_places import Places, ask_places
@@ -14,24 +13,20 @@ from omprotocol.recovery_notices import kept_files_notice
 LOOK_S = 10.0
 
 
-@contextlib.contextmanager
-def telling_of_waits(say: Callable[[str], None]) -> Iterator[None]:
-    """Meanwhile, `say` once of each descendant that it waits and is not recovered.  Enter it after the last fork."""
-    is_over = threading.Event()
+class WaitWatch:
+    """Watches for descendants that wait and are not recovered."""
 
-    def watch() -> None:
-        told: set[int] = set()
-        while not is_over.wait(LOOK_S):
-            stuck = _stuck(places := ask_places())
-            for pid in sorted(stuck - told):
-                say(places.waiting_notice(pid))
-            told = stuck
+    def __init__(self) -> None:
+        self._told: set[int] = set()
+        self._look_at = time.monotonic() + LOOK_S
 
-    threading.Thread(target=watch, name="waiting jobs", daemon=True).start()
-    try:
-        yield
-    finally:
-        is_over.set()
+    def news(self) -> list[str]:
+        """One notice for each that has begun to wait.  It asks the daemon at most every LOOK_S."""
+        if time.monotonic() < self._look_at:
+            return []
+        self._look_at = time.monotonic() + LOOK_S
+        told, self._told = self._told, _stuck(places := ask_places())
+        return [places.waiting_notice(pid) for pid in sorted(self._told - told)]
 
 
 def notes_on_kept_files(since_s: float) -> list[str]:

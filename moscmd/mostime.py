@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from moscmd.command import CommandParser, printable, run, say_json
-from moscmd.lost_hosts import notes_on_kept_files, telling_of_waits
+from moscmd.lost_hosts import LOOK_S, WaitWatch, notes_on_kept_files
 from moscmd.mosctl.nproc import usable_processors
 from moscmd.mosctl.request import ask_problems
 from moscmd.mosrun import EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND
@@ -127,10 +127,18 @@ def _run(command: list[str], *, is_quiet: bool) -> int:
             signal.signal(signo, signal.SIG_IGN if inherited.get(signo) == signal.SIG_IGN else signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _exec(command)
-    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    with contextlib.nullcontext() if is_quiet else telling_of_waits(lambda text: _say(printable(f"mostime: {text}"))):
-        while (ended := os.wait())[0] != pid:
-            pass  # an orphan
+    signal.pthread_sigmask(signal.SIG_SETMASK, {*mask, signal.SIGCHLD})
+    return _wait_for(pid, is_quiet=is_quiet)
+
+
+def _wait_for(pid: int, *, is_quiet: bool) -> int:
+    """Also reaps orphans.  It must do without threads, or no shim would credit this process with CPU time."""
+    waiting = WaitWatch()
+    while (ended := os.waitpid(-1, os.WNOHANG))[0] != pid:
+        if not ended[0]:
+            for text in [] if is_quiet else waiting.news():
+                _say(printable(f"mostime: {text}"))
+            signal.sigtimedwait({signal.SIGCHLD}, LOOK_S)
     return os.waitstatus_to_exitcode(ended[1])
 
 

@@ -9,13 +9,17 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from moscmd.mosctl.nproc import UsableProcessors
-from moscmd.mostime_report import HOME, IDLE_SHARE, LONG_S, is_sized_by_home
+from moscmd.mostime_report import ESTIMATED_SHARE, HOME, IDLE_SHARE, LONG_S, is_sized_by_home
 from omprotocol.reason import HOME_HAD_ROOM
 
 NOTABLE_SHARE: Final = 0.25
 """Of the other nodes' processor time.  Less is unused at the start and the end of most commands."""
 MINOR_COST: Final = 0.1
 """Of the CPU time at home."""
+BRIEF_STAY_S: Final = 1.5
+"""With less CPU time for each moved run, the moves take much of the gain."""
+MANY_MOVES: Final = 4
+"""For each processor of the other nodes."""
 _Plain = dict[str, Any]
 
 
@@ -74,6 +78,16 @@ def _against_obstacle(summary: _Plain, use: _Plain) -> str:
     return f"{worst.program} ran at home: {worst.why}. {worst.remedy}"
 
 
+def _brief_stay_s(row: _Plain, host_cpus: int) -> float:
+    """The mean CPU time away of a program whose runs were moved often and for little work; otherwise 0.
+
+    Placed runs cost little, and their time is measured instead of estimated.
+    """
+    away_s, estimated_s = (sum(row[key].values()) - row[key].get(HOME, 0.0) for key in ("cpu_s", "estimated_s"))
+    is_often_moved = row["runs_away"] >= MANY_MOVES * max(1, host_cpus) and estimated_s > ESTIMATED_SHARE * away_s
+    return float(away_s / row["runs_away"]) if is_often_moved and away_s < BRIEF_STAY_S * row["runs_away"] else 0.0
+
+
 def _by_load(summary: _Plain, use: _Plain, usable: UsableProcessors, *, is_wide: bool) -> str:
     cpu_s, mean_busy = summary["home_cpu_s"] + summary["away_cpu_s"], use.get("mean_busy", 0.0)
     if not summary["programs"] or max(mean_busy * summary["real_s"], cpu_s) < IDLE_SHARE * summary["real_s"]:
@@ -83,6 +97,9 @@ def _by_load(summary: _Plain, use: _Plain, usable: UsableProcessors, *, is_wide:
     if summary["real_s"] < LONG_S:
         return "It ended too soon to gain much from other nodes. Give it more work."
     main, cluster = summary["programs"][0], f"the cluster has {usable.cpus} processors"
+    if stay_s := _brief_stay_s(main, usable.cpus - usable.home_cpus):
+        longer = "Let its processes live longer, as with one pool for all rounds."
+        return f"{main['runs_away']} runs of {main['program']} were moved for {stay_s:.1f} s of work each. {longer}"
     unused = use.get("unused_share", 1.0)
     if unused < NOTABLE_SHARE and (summary["away_cpu_s"] or main["runs"] > 1):
         return f"The other nodes were {100 * (1 - unused):.0f} % busy. More or faster nodes would help most."

@@ -1,6 +1,7 @@
 """mostime, run by an ordinary user on nodes with the default settings."""
 
 import json
+import re
 import signal
 import sys
 
@@ -63,6 +64,7 @@ def test_two_commands_at_once_each_report_their_own_move_and_recall(home):
     assert "maps.py" not in ended
     assert "ends.py" not in recalled
     assert " maps.py: 1 run, 1 away; " in recalled
+    assert float(re.findall(r"([\d.]+) s on node 2", recalled)[0]) >= 0.8 * AWAY_S, recalled
     cause = "it was about to map /tmp/table, which another process uses."
     assert f"1 came home: {cause}\n" in recalled, recalled
     assert recalled.splitlines()[-1].startswith("  Advice: "), recalled

@@ -63,3 +63,20 @@ def test_it_never_says_that_nothing_helps_while_a_node_is_idle_and_home_overload
 )
 def test_without_an_obstacle_the_loads_decide(ticks, cause, is_wide, words):
     assert words in report(ticks, cause, is_wide=is_wide)["advice"]
+
+
+@pytest.mark.parametrize(
+    ("measured", "unmeasured", "away_s", "words"),
+    [
+        ({}, {2: 40.0}, 8.0, "16 runs of sim were moved for 0.5 s of work each"),
+        ({}, {2: 40.0}, 80.0, "More or faster nodes"),
+        ({2: 8.0}, {}, 8.0, "More or faster nodes"),
+    ],
+    ids=["brief moves", "long moves", "placed"],
+)
+def test_hosts_that_are_busy_with_brief_moves_are_not_too_few(measured, unmeasured, away_s, words):
+    programs = [ProgramUse("sim", 32, 16, False, {0: 8.0} | measured, unmeasured, [stayed(NotMoved.NODES_BUSY)])]
+    plain = msgspec.to_builtins(CommandUse(True, programs, 2.0, 6), str_keys=True)
+    summary = summary_of(CommandTimes(10.0, 8.0, away_s), plain)
+    add_advice(summary, plain, UsableProcessors(6, 2, [2, 3]), is_wide=True)
+    assert words in summary["advice"]
