@@ -43,6 +43,7 @@ MPI_ENVIRONMENT = {
     "PMIX_MCA_gds": "hash",
     # MPICH
     "MPIR_CVAR_NOLOCAL": "1",
+    "UCX_MEM_EVENTS": "no",  # or UCX rewrites the C library's code, which a host's hooks then do not recognise
     "UCX_TLS": "tcp,self",
 }
 """Makes the ranks of one machine talk by TCP.  With shared memory, their default, they cannot move separately."""

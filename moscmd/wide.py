@@ -31,7 +31,12 @@ TOOLS: Final = Path(__file__).absolute().with_name("wide_tools")
 _LIBUV_RUNTIMES: Final = ("node", "julia")
 _RUNTIME_BY_PATH: Final = re.compile(rf"/({'|'.join(_LIBUV_RUNTIMES)})(?![\w./-])")
 _SCRIPT_WORDS, _SCRIPT_BYTES = 16, 64 << 10
-_WRAPPED: Final = ("nproc", "ninja", "cmake", "meson", "cargo", "parallel", "snakemake", *_LIBUV_RUNTIMES)
+_WRAPPED: Final = ("nproc", "ninja", "cmake", "meson", "cargo", "parallel", "snakemake", "mpirun", "mpiexec")
+_OVERSUBSCRIBE: Final = {
+    "OMPI_MCA_rmaps_base_oversubscribe": "1",  # Open MPI 4
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",  # Open MPI 5
+}
+"""Open MPI would refuse the result of `nproc`.  That must hold for an mpirun that no wrapper is run for, too."""
 _START_UP_FILES: Final = {
     "R": ("R_PROFILE", "R/Rprofile.site"),
     "octave": ("OCTAVE_SITE_INITFILE", "octave/octaverc"),
@@ -90,9 +95,11 @@ def _script_named(word: str) -> str:
 def wide_variables(usable: UsableProcessors, environment: Mapping[str, str]) -> dict[str, str]:
     """The variables to set.  A tool that is missing gets no wrapper, or a build would take it to be installed."""
     path = environment.get("PATH", os.defpath)
-    variables = {
+    variables = {name: environment.get(name, value) for name, value in _OVERSUBSCRIBE.items()} | {
         WIDE_VARIABLE: f"{usable.build_jobs},{usable.cpus},{usable.home_cpus}",
-        "PATH": _led_by([TOOLS / tool for tool in _WRAPPED if shutil.which(tool, path=path)], path),
+        "PATH": _led_by(
+            [TOOLS / tool for tool in (*_WRAPPED, *_LIBUV_RUNTIMES) if shutil.which(tool, path=path)], path
+        ),
         "PYTHONPATH": _led_by([TOOLS / "python"], environment.get("PYTHONPATH", "")),
     }
     for tool, (name, file) in _START_UP_FILES.items():

@@ -28,7 +28,9 @@ _WORKER_VARIABLES = {"_pytest": "PYTEST_XDIST_AUTO_NUM_WORKERS", "mesonbuild": "
 _SIZING_PROCESSES = (
     "concurrent.futures.process",
     "black.concurrency",
+    "django.test.runner",
     "flake8.checker",
+    "pandarallel.core",
     "sphinx.cmd.build",
 )
 """The modules of libraries that count processors only to size a pool of processes."""
@@ -249,6 +251,51 @@ def _adapt_local_cluster(module: ModuleType) -> None:
         _wrap(module.LocalCluster, "__init__", start)
 
 
+def _adapt_psutil(psutil: ModuleType) -> None:
+    """A count of physical cores keeps the ratio to the logical ones that home has."""
+
+    def cpu_count(of_node: Callable[..., int | None], *arguments: Any, **options: Any) -> int | None:
+        count = of_node(*arguments, **options)
+        if count and _may_start_processes(sys._getframe(1).f_back):
+            return max(1, _Counts.cluster * count // (of_node() or count))
+        return count
+
+    _wrap(psutil, "cpu_count", cpu_count)
+
+
+def _adapt_django(runner: ModuleType) -> None:
+    """A worker takes its number from a Value, and never uses that again.  Once it counts as untouched, it can leave."""
+
+    def init_worker(original: Callable[..., None], counter: Any, *arguments: Any, **options: Any) -> None:
+        original(counter, *arguments, **options)
+        _attempt("releasing a worker's counter", _untouch, counter)
+
+    if runner.ParallelTestSuite.init_worker is runner._init_worker:
+        _wrap(runner, "_init_worker", init_worker)
+        runner.ParallelTestSuite.init_worker = runner._init_worker
+
+
+def _untouch(value: Any) -> None:
+    from mmap import MADV_DONTNEED
+
+    (arena, _, _), _ = value.get_obj()._wrapper._state
+    arena.buffer.madvise(MADV_DONTNEED)  # shared memory keeps its contents
+
+
+def _adapt_mypy(main: ModuleType) -> None:
+    """mypy sizes its threads by the same count, so only the word "auto" gets another meaning."""
+    config, most = sys.modules["mypy.config_parser"], sys.modules["mypy.defaults"].MAX_AUTO_WORKERS
+    of_node = main.parse_num_workers
+
+    def parse_num_workers(value: str | int) -> Any:
+        return min(most, _Counts.cluster) if str(value).strip() == "auto" else of_node(value)
+
+    vars(main)["parse_num_workers"] = parse_num_workers
+    config.ini_config_types["num_workers"] = config.toml_config_types["num_workers"] = parse_num_workers
+    if os.environ.get("MYPY_NUM_WORKERS") == "auto":  # compiled code parses it, and calls the original
+        os.environ["MYPY_NUM_WORKERS"] = str(parse_num_workers("auto"))
+
+
 def _adapting_with(name: str) -> Callable[[ModuleType], None]:
     """These adapters rely on private names of multiprocessing, so they are used only with releases that have them."""
 
@@ -280,8 +327,11 @@ _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "joblib.externals.loky.backend.queues": _adapt_queues,
     "distributed.deploy.local": _adapt_local_cluster,
     "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", _Counts.cluster),
+    "django.test.runner": _adapt_django,
+    "mypy.main": _adapt_mypy,
     "numba": _adapt_numba,
     "numexpr": _limiting("set_num_threads"),
+    "psutil": _adapt_psutil,
     "pylint.lint.run": _widening("_cpu_count"),
     "pyarrow": _limiting("set_cpu_count"),
     "threadpoolctl": _adapt_threadpoolctl,
@@ -303,10 +353,10 @@ class _ImportHook:
         _attempt("setting variables", self._set_variables, fullname)
         if fullname not in _ADAPTERS:
             return None
-        from importlib.machinery import PathFinder, SourceFileLoader
+        from importlib.machinery import ExtensionFileLoader, PathFinder, SourceFileLoader
 
         spec = PathFinder.find_spec(fullname, path, target)
-        if spec is None or not isinstance(spec.loader, SourceFileLoader):
+        if spec is None or not isinstance(spec.loader, (SourceFileLoader, ExtensionFileLoader)):
             return None
         loader = spec.loader
 

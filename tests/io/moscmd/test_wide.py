@@ -12,8 +12,9 @@ import zipfile
 import pytest
 
 from moscmd.mosctl.nproc import UsableProcessors
+from moscmd.mosrun import MPI_ENVIRONMENT
 from moscmd.no_io_uring import install_library
-from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
+from moscmd.wide import _OVERSUBSCRIBE, PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
 from tests.real.__main__ import install
 from tests.support.paths import CHECKOUT
 
@@ -55,10 +56,10 @@ def installing(test):
 @pytest.fixture(scope="module")
 def path_with_pypi_tools():
     venv = CHECKOUT / "build" / "wide-venv"
-    if not (venv / "bin" / "tox").exists():
+    if not (venv / "bin" / "django-admin").exists():
         subprocess.run([sys.executable, "-m", "venv", venv], check=True)
         tools = "joblib", "numpy", "threadpoolctl", "snakemake", "numba", "numexpr", "pyarrow", "distributed", "meson"
-        tools += "black", "flake8", "pylint", "multiprocess", "pytest-cov", "tox"
+        tools += "black", "flake8", "pylint", "multiprocess", "pytest-cov", "tox", "django", "mypy"
         subprocess.run([venv / "bin" / "pip", "install", "-q", *tools], check=True)
     return f"{venv}/bin:/usr/bin:/bin"
 
@@ -81,6 +82,8 @@ def test_openmp_counts_its_node(wide, tmp_path):
     [
         ("cargo; CARGO_BUILD_JOBS=4 cargo", "$CARGO_BUILD_JOBS", [JOBS, 4]),
         ("mkdir .cargo; echo 'build.jobs = 5' >.cargo/config.toml; cargo", "${CARGO_BUILD_JOBS-unset}", ["unset"]),
+        ("cargo; NEXTEST_TEST_THREADS=4 cargo", "$NEXTEST_TEST_THREADS", [CPUS, 4]),
+        ("mkdir .config; echo 'test-threads = 5' >.config/nextest.toml; cargo", "${NEXTEST_TEST_THREADS-no}", ["no"]),
         ("parallel", '$(echo "$PARALLEL_CPUINFO" | grep -c ^processor)', [CPUS]),
         ("snakemake all -c all", "$@", ["--max-threads", HOME, "all", "-c", CPUS]),
         ("snakemake -c 1; snakemake -call --profile p", "$@", ["-c", 1, "-call", "--profile", "p"]),
@@ -91,6 +94,22 @@ def test_what_a_wrapper_passes_to_its_tool(wide, tmp_path, command, shown, expec
     for name in ("cargo", "parallel", "snakemake"):
         write_script(tmp_path / name, f"echo {shown}")
     assert wide(command, PATH=f"{tmp_path}:/usr/bin:/bin") == expected
+
+
+@pytest.mark.parametrize("tool", ["mpirun", "mpiexec"])
+def test_only_ranks_that_outgrow_home_use_tcp(wide, tmp_path, tool):
+    write_script(tmp_path / tool, f"printenv {' '.join(MPI_ENVIRONMENT)} || echo plain")
+    path, by_tcp = f"{tmp_path}:/usr/bin:/bin", wide(f"echo {' '.join(MPI_ENVIRONMENT.values())}")
+    assert wide(f"{tool} -n $(nproc) a -f input; {tool} -np {HOME} a : -np 1 b", PATH=path) == 2 * by_tcp
+    assert wide(f"{tool} -n {HOME} a; {tool} a; {tool} -n {JOBS} --hostfile f a", PATH=path) == 3 * ["plain"]
+    assert wide(f"{tool} -n {JOBS} a", PATH=path, UCX_TLS="own") == [*by_tcp[:-1], "own"]
+
+
+@pytest.mark.slow
+@pytest.mark.needs("mpirun")
+def test_open_mpi_starts_as_many_ranks_as_nproc_prints(wide):
+    as_root = {"OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1"}
+    assert wide("/usr/bin/mpirun -n $(nproc) echo rank", **as_root) == JOBS * ["rank"]
 
 
 @pytest.mark.parametrize("tool", [one.name for one in sorted(TOOLS.iterdir()) if (one / one.name).exists()])
@@ -145,7 +164,7 @@ def test_the_preloaded_library_leaves_other_calls_to_the_c_library_whose_hooks_a
 def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
     (tmp_path / "nproc").symlink_to(shutil.which("nproc"))
     once = wide_variables(USABLE, {"PATH": str(tmp_path), "PYTHONPATH": "mine"})
-    assert once.keys() == {WIDE_VARIABLE, "PATH", "PYTHONPATH"}
+    assert once.keys() == {WIDE_VARIABLE, "PATH", "PYTHONPATH", *_OVERSUBSCRIBE}
     assert (once["PATH"], once["PYTHONPATH"]) == (f"{TOOLS}/nproc:{tmp_path}", f"{TOOLS}/python:mine")
     assert wide_variables(USABLE, once) == once
 
@@ -497,6 +516,48 @@ def test_cargo_takes_the_count_unless_it_is_configured(wide, tmp_path):
     build = "jobs() { rm -rf target; RUSTFLAGS=-Awarnings cargo check -q $1; cat jobs; echo; }; cd p"
     configure = "mkdir -p ../.cargo; printf '[build]\\njobs = 5\\n' >../.cargo/config.toml"
     assert wide(f"{build}; jobs; jobs -j3; CARGO_BUILD_JOBS=4 jobs; {configure}; jobs") == [JOBS, 3, 4, 5]
+
+
+PSUTIL_USER = """
+import psutil
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+def processes(): return ProcessPoolExecutor(psutil.cpu_count())._max_workers
+def threads(): return ThreadPoolExecutor(psutil.cpu_count())._max_workers
+"""
+
+
+@installing
+def test_psutil_counts_the_cluster_for_a_pool_of_processes_but_not_of_threads(wide, tmp_path, path_with_pypi_tools):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/tool.py").write_text(PSUTIL_USER)
+    script = "cd site-packages; python -c 'import tool; print(tool.processes(), tool.threads())'"
+    assert wide(script, PATH=path_with_pypi_tools) == [CPUS, os.cpu_count()]
+
+
+@installing
+def test_mypy_takes_the_count_for_auto_and_keeps_its_threads(wide, path_with_pypi_tools):
+    show = f"print(main.process_options(sys.argv[1:])[1].num_workers, util.get_available_threads() <= {HOME})"
+    mypy = f"python -c 'import sys; from mypy import main, util; {show}' -m a"
+    script = f"{mypy} -n auto; MYPY_NUM_WORKERS=auto {mypy}; {mypy} -n 3; {mypy}"
+    assert wide(script, PATH=path_with_pypi_tools) == [*2 * [min(8, CPUS), "True"], 3, "True", 0, "True"]
+
+
+DJANGO_WORKER = """
+import multiprocessing, re, django.conf
+from django.test import runner
+django.conf.settings.configure()
+multiprocessing.set_start_method("fork")
+counter = multiprocessing.Value("i", 4)
+runner.ParallelTestSuite.init_worker(counter, used_aliases=[])
+touched = re.findall(r"/pym-.*?Rss: +(\\d+)", open("/proc/self/smaps").read(), re.DOTALL)
+print(runner.get_max_test_processes(), *touched, counter.value)
+"""
+
+
+@installing
+def test_django_takes_the_count_and_its_workers_hold_no_shared_page(wide, tmp_path, path_with_pypi_tools):
+    (tmp_path / "worker.py").write_text(DJANGO_WORKER)
+    assert wide("python worker.py", PATH=path_with_pypi_tools) == [CPUS, 0, 5]
 
 
 JOBLIB = """
