@@ -52,8 +52,8 @@ class Cell(NamedTuple):
 
     @property
     def exists(self) -> bool:
-        """An exec leaves no memory to share."""
-        if self.way == "placed" and "dormant" in self.cause + self.state:
+        """An exec leaves no memory to share, and a placed job comes home before it has mapped a file shared."""
+        if self.way == "placed" and ("dormant" in self.cause + self.state or self.cause == "opened_file"):
             return False
         return not (self.state == FAILS_FIRST and self.cause in OPTIONAL)
 
