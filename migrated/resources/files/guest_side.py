@@ -49,7 +49,7 @@ class GuestFiles(GuestSide):
 
     def at_barrier(self, arrival: Arrival) -> None:
         plan = arrival.prepare.section(FilePlan)
-        self._offsets.take(self.guest.body, plan.followed)
+        self._offsets.take(self.guest.body, plan.followed, is_from_home=plan.is_from_home)
         self.guest.cleanup.enter_context(self._exchange.serving(shares_offsets=bool(self._offsets)))
         if plan.has_tmpfiles and self.guest.spec.root == "mfs":
             arrival.in_background(partial(asyncio.to_thread, _open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root"))

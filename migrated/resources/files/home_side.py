@@ -177,7 +177,14 @@ class HomeFiles(HomeSide):
         files = self._files
         tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
         file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
-        return FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems, mount_facts())
+        return FilePlan(
+            tracked,
+            files.offsets.followed,
+            files.has_tmpfiles,
+            file_systems,
+            mount_facts(),
+            is_from_home=dumped is None,
+        )
 
     def _uses(self, source: Session | None) -> list[Use]:
         if source is not None and source.file_server_pid is not None:

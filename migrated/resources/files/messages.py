@@ -70,6 +70,8 @@ class FilePlan(Section):
     file_systems: dict[str, str] = {}
     mount_facts: dict[str, tuple[int, int]] = {}
     written: list[str] = []
+    is_from_home: bool = False
+    """Whether the tree had home's own open files until its dump."""
 
 
 class MemoryFiles(Section):

@@ -148,12 +148,17 @@ class HomeOffsets(_Offsets):
 class GuestOffsets(_Offsets):
     """The host's side.  Close it only after the guest's MFS mount has ended, or closing waits for home."""
 
-    def take(self, pid: int, followed: Mapping[int, tuple[int, int]]) -> None:
-        """Start synchronizing those of `followed` that the restored body still has open.  Raises OSError."""
+    def take(self, pid: int, followed: Mapping[int, tuple[int, int]], *, is_from_home: bool = False) -> None:
+        """Start synchronizing those of `followed` that the restored body still has open.  Raises OSError.
+
+        Processes at home may have moved an offset between the survey and the dump.  That was no move of the body.
+        """
         for number, (inode, agreed) in followed.items():
             with contextlib.suppress(FileNotFoundError):
                 if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == inode:
                     self._files[number] = _SyncedOffset(copy_descriptor(pid, number), agreed)
+                    if is_from_home:
+                        os.lseek(self._files[number].fd, agreed, os.SEEK_SET)
 
     def __bool__(self) -> bool:
         return bool(self._files)
