@@ -26,6 +26,7 @@ FIXED_GAMES = [
 KNOWN_DIFFERENCES = {
     *((channel, OUTPUT) for channel in ("pipe", "FIFO", "unix socket", "TCP socket")),
     ("flag file", "inherited offset"),
+    ("flag file", "end of an open file"),
 }
 """The cells under "Order" in docs/differences.md.  They are races, so they are not always wrong."""
 
