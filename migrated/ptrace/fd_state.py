@@ -11,6 +11,7 @@ from collections.abc import Container, Mapping
 from migrated.core.errors import ProcessGone
 from migrated.images.eventfd import counts_as_semaphore
 from migrated.images.timerfd import SAME_CLOCKS
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_lines, fields_of
 from migrated.probe.fd_kinds import reported_kind
 from migrated.probe.fdinfo import inotify_watch
@@ -47,7 +48,7 @@ def read_open_files(pid: int, without_details: Container[int] = ()) -> list[Open
     firsts: dict[str, list[tuple[int, int]]] = {}
     for fd, link in zip(numbers, links, strict=True):
         try:
-            status = os.stat(f"/proc/{pid}/fd/{fd}")
+            status = stat_cached(f"/proc/{pid}/fd/{fd}")
         except FileNotFoundError as error:
             raise ProcessGone(pid) from error
         with as_process_gone(pid):
