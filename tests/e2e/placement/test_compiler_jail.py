@@ -14,6 +14,8 @@ from pathlib import Path
 import pytest
 
 from bench.counts import probes
+from bench.counts.meter import helpers_of
+from migrated.jail.standing.standing_jail import FORGET_AFTER_JOBS
 from migrated.linux import fs_syscalls, syscalls
 from omlab.node import DAEMON_LOG
 from omlab.process import PIPE, NodeProcess
@@ -271,3 +273,17 @@ def test_a_later_point_has_the_temporary_files(lab: PlacedLab, project: Project,
             lab.home.wait_for(lambda: not lab.is_placed(job.pid), "its recovery")
         project.finish(job)
     assert (project.directory / "log").read_text() == "once\n"
+
+
+@pytest.mark.slow
+def test_home_does_not_keep_a_descriptor_for_each_source_of_a_long_batch(lab: PlacedLab, project: Project) -> None:
+    def descriptors() -> int:
+        servers = (pid for pid, helper in helpers_of(lab.home).items() if helper.name == "files")
+        return sum(len(os.listdir(lab.home.path_of(f"/proc/{pid}/fd"))) for pid in servers)
+
+    project.sh(f'for n in $(seq 0 {FORGET_AFTER_JOBS}); do echo "int f$n;" > $n.c; done')
+    held = []
+    for number in range(FORGET_AFTER_JOBS + 1):
+        project.sh(f"mosrun -2 gcc -c {number}.c")
+        held.append(descriptors())
+    assert max(held) - min(held[held.index(max(held)) :]) > FORGET_AFTER_JOBS // 2, held
