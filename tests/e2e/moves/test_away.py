@@ -125,7 +125,10 @@ def test_invalid_moves_are_refused_without_effect(home: Node, arguments: list[st
         words = [str(process.pid) if word == "PID" else word for word in arguments]
         done = home.run(["migrate", *words], check=False)
         assert done.returncode == status, done.stderr
-        assert len((done.stdout + done.stderr).splitlines()) == (1 if status else 0)
+        lines = (done.stdout + done.stderr).splitlines()
+        if arguments[0] in ("0", "x"):  # after the usage line
+            assert lines.pop() == f"migrate: '{arguments[0]}' is not a PID; mps lists the processes."
+        assert len(lines) == (1 if status else 0)
         assert ask(process, "check") == "ok"
 
 
