@@ -92,6 +92,7 @@ class GuestDump:
         self._waits, lasting = await freeze_for_dump(guest, self._calls)
         if why := listed(flag_reasons(jail.pids())) or lasting:
             raise Stays(why)
+        await guest.frozen()
         if guest.tracing is not None:
             guest.tracing.detach_frozen(guest.pids())
             await freeze_jail(jail, self._calls)

@@ -85,6 +85,7 @@ class GuestCapture:
         await until_signals_delivered(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
         waits = await freeze_for_capture(guest, calls, with_orphans=with_orphans)
         await _until_exits_are_over(guest)
+        await guest.frozen()
         all_pids = sorted(jail.pids(), key=lambda pid: pid != guest.body)
         living = [pid for pid in all_pids if state_of(pid) not in "ZX"]
         if obstacle := _why_not_captured(all_pids, living):

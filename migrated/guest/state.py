@@ -165,6 +165,11 @@ class GuestState:
                 found.setdefault(severity, why)
         return found
 
+    async def frozen(self) -> None:
+        """Tell the resource kinds that the state of the frozen tree is about to be read.  `reattach` undoes this."""
+        for kind in self.kinds:
+            await kind.frozen()
+
     async def detach(self, departure: Departure) -> None:
         """Send all output of the frozen tree, and put its unread input into the answer."""
         async with contextlib.AsyncExitStack() as entered:

@@ -139,7 +139,7 @@ def _plan_file(plan: DescriptorPlan, at_home: dict[int, OpenFile], entry: OpenFi
             plan.reasons.append(WhyNotBack.OPENED_FILE(path=entry.link))
         plan.opens.append(entry)
         return None
-    if entry.kind in SEEKABLE_KINDS and own.offset != entry.offset:
+    if entry.kind in SEEKABLE_KINDS and own.offset != entry.offset and not entry.keeps_offset:
         plan.seeks.append(entry)
     return own.fd
 

@@ -69,7 +69,8 @@ class OpenFile(msgspec.Struct, array_like=True):
     `displaced`: see inplace/displaced_watches.py.
 
     Filled in at home: `is_parted`, the descriptor no longer shares the description that it shares at home (see
-    inplace/shared_descriptions.py); `is_served`, the file is known to be home's file with that `inode`.
+    inplace/shared_descriptions.py); `is_served`, the file is known to be home's file with that `inode`; `keeps_offset`,
+    the offset at home is right, and other processes may move it at any time.
     """
 
     fd: int
@@ -85,6 +86,7 @@ class OpenFile(msgspec.Struct, array_like=True):
     is_parted: bool = False
     is_served: bool = False
     displaced: list[DisplacedWatch] = []
+    keeps_offset: bool = False
 
 
 class Timer(msgspec.Struct, array_like=True):

@@ -55,6 +55,7 @@ class GuestFiles(GuestSide):
             arrival.in_background(partial(asyncio.to_thread, _open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root"))
 
     def resume(self) -> None:
+        self._offsets.release(self.guest.link.post)
         self.guest.link.pause_sync_points(is_paused=False)
 
     def handle(self, message: Message) -> Awaitable[None] | None:
@@ -84,9 +85,12 @@ class GuestFiles(GuestSide):
     def updates(self) -> Iterable[Message]:
         return self._offsets.changes()
 
+    async def frozen(self) -> None:
+        self.guest.link.pause_sync_points(is_paused=True)
+        await self._offsets.hold()
+
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
-        self.guest.link.pause_sync_points(is_paused=True)
         await asyncio.to_thread(write_back, departure.pids)
         yield
 

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Iterator
 from functools import partial
 
+from migrated.core.compatibility import SYNC_REVISION
 from migrated.core.deleted_suffix import DELETED
 from migrated.images.ghost_files import ghost_directories, ghost_inodes
 from migrated.linux.clock import now
@@ -42,6 +43,7 @@ class HomeFiles(HomeSide):
         self._kernel = KernelFiles(home.pid)
         self._written = WrittenFiles(home)
         self._busy = BusyFiles(home)
+        self._session: Session | None = None
         self._mapped_links: list[str] = []
         self._originals = Originals()
         self._names_before: FileNames = set()
@@ -115,16 +117,24 @@ class HomeFiles(HomeSide):
 
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
-        self._written.session = session
+        self._session = self._written.session = session
         if not session.has_file_server:
             for pid, entry in self._written.close_for_local_guest({file.key for file in self._files}):
                 self._busy.add_descriptor(pid, entry)
-        session.link.updates = lambda: self._files.offsets.changes() if self.home.is_away else ()
+        self._files.offsets.report_again()
+        session.link.updates = lambda: self._files.offsets.changes() if self._reports_to(session) else ()
         yield
+
+    def _reports_to(self, session: Session) -> bool:
+        """A body runs on for a moment after a move has begun.  An earlier release would seek in its frozen copy."""
+        return session is self._session and (self.home.is_away or session.revision >= SYNC_REVISION)
 
     def handle(self, message: Message, session: Session) -> None:
         if isinstance(message, SyncRequest):
-            answer_sync(self.home, session.link, message, self._files.offsets.unconfirmed)
+            offsets = self._files.offsets
+            answer_sync(
+                self.home, session.link, message, lambda: offsets.unconfirmed() if self._reports_to(session) else ()
+            )
         else:
             assert isinstance(message, OffsetMoved)
             self._files.offsets.apply(message)

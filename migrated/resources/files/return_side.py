@@ -132,6 +132,7 @@ class ReturningFiles(ReturnSide):
             is_shared_alias = is_alias(file.link) and file.inode == after.inode and str(file.fd) in self._shared.tracked
             if file.link == after.target or is_shared_alias:
                 file.offset = merged_offset(self._shared.agreed_offset(before), after.position, file.offset)
+                file.keeps_offset = file.offset == after.position
 
 
 def _may_search(user: Credentials, path: str, directory: int | None = None) -> bool:

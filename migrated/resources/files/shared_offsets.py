@@ -103,6 +103,11 @@ class HomeOffsets(_Offsets):
         """The offsets that a guest shim is to synchronize: descriptor -> inode number and agreed offset."""
         return {number: (os.stat(file.fd).st_ino, self._body_offsets[number]) for number, file in self._files.items()}
 
+    def report_again(self) -> None:
+        """A new host has only the acknowledged offsets, so that `changes` must repeat any later report."""
+        for number, file in self._files.items():
+            file.told = self._body_offsets[number]
+
     def unconfirmed(self) -> list[OffsetMoved]:
         """Like `changes`, with the earlier reports that the host has not acknowledged."""
         changed = {moved.fd: moved for moved in self.changes()}
@@ -148,6 +153,12 @@ class HomeOffsets(_Offsets):
 class GuestOffsets(_Offsets):
     """The host's side.  Close it only after the guest's MFS mount has ended, or closing waits for home."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self._seeking = asyncio.Lock()
+        self._held: dict[int, int] | None = None
+        """Between `hold` and `release`: the offsets that home has reported."""
+
     def take(self, pid: int, followed: Mapping[int, tuple[int, int]], *, is_from_home: bool = False) -> None:
         """Start synchronizing those of `followed` that the restored body still has open.  Raises OSError.
 
@@ -167,11 +178,30 @@ class GuestOffsets(_Offsets):
         """Apply an offset that home has reported, and acknowledge it if the seek was done."""
         if (file := self._files.get(moved.fd)) is None or 0 < moved.serial <= file.serial:
             return
-        file.serial, file.is_seeking = moved.serial, True
-        try:
-            async with asyncio.timeout(_SEEK_TIMEOUT_S):
-                if await asyncio.to_thread(file.follow, moved.offset):
-                    post(OffsetMoved(moved.fd, moved.offset, as_told=True))
-        except TimeoutError:  # the body uses the offset at the same time
-            file.is_contested = True
-        file.is_seeking = False
+        file.serial = moved.serial
+        if self._held is not None:
+            self._held[moved.fd] = moved.offset
+            return
+        async with self._seeking:
+            file.is_seeking = True
+            try:
+                async with asyncio.timeout(_SEEK_TIMEOUT_S):
+                    if await asyncio.to_thread(file.follow, moved.offset):
+                        post(OffsetMoved(moved.fd, moved.offset, as_told=True))
+            except TimeoutError:  # the body uses the offset at the same time
+                file.is_contested = True
+            file.is_seeking = False
+
+    async def hold(self) -> None:
+        """Leave the offsets of the frozen body as they are, so that its saved state has the last acknowledged ones."""
+        if self._held is None:
+            self._held = {}
+        async with self._seeking:
+            pass
+
+    def release(self, post: Callable[[OffsetMoved], None]) -> None:
+        """The body stays, and is still frozen: apply what home has reported since `hold`."""
+        held, self._held = self._held or {}, None
+        for number, offset in held.items():
+            if self._files[number].follow(offset):
+                post(OffsetMoved(number, offset, as_told=True))

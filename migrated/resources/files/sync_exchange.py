@@ -70,7 +70,7 @@ def answer_sync(
     """
 
     def answer() -> None:
-        for message in (*(offsets() if home.is_away else ()), SyncAnswer(request.number)):
+        for message in (*offsets(), SyncAnswer(request.number)):
             link.post(message, overtakes=True)
 
     if home.relays.is_written:

@@ -247,6 +247,9 @@ class GuestSide:
         """
         return []
 
+    async def frozen(self) -> None:
+        """The tree stays frozen, and its state is read next: change nothing of it until `resume`."""
+
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
         """Encloses the sending of the frozen tree's last output.

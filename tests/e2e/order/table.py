@@ -6,6 +6,8 @@ import contextlib
 import itertools
 import json
 import random
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -82,14 +84,7 @@ def play(cluster: Cluster, game: Game) -> Outcome:
     home, places, wrong = cluster.nodes[1], PAIRS[game.pair], []
     hosts = [cluster.nodes[node] for node in {place.node for place in places} - {0}]
     nodes = [str(place.node * place.is_placed) for place in places]
-    command = ["env", "-C", DIRECTORIES[game.file_system], PYTHON, "-S", "/tmp/order/referee.py", game.channel, *nodes]
-    with start(home, *command, user="om") as referee:
-
-        def order(words: str) -> list:
-            answer = ask(referee, words)
-            assert answer, home.path_of("/tmp/stderr-om").read_text()
-            return json.loads(answer)
-
+    with _refereed(home, game.file_system, game.channel, nodes) as order:
         pids: list[int] = []
         for seed, name in enumerate([None, *game.delays]):
             if pids != (pids := order("start")):
@@ -99,6 +94,39 @@ def play(cluster: Cluster, game: Game) -> Outcome:
             wrong += [(look, name or "no delay", seen) for look, seen in found]
         players = [] if game.channel == "exit" else zip(pids, places, strict=True)
         return Outcome(wrong, [_explain(home, pid) for pid, place in players if not _is_at(home, pid, place)])
+
+
+def play_on_tour(cluster: Cluster, channel: str, laps: int) -> list[list[str]]:
+    """Pass the turn without pause, while each player goes to both hosts and back home.  Returns the wrong looks."""
+    home, wrong = cluster.nodes[1], []
+
+    def tour(pid: int) -> None:
+        for node in [2, 3, "home"] * laps:
+            clusters.ask(home, "migrate", pid=pid, to=node)
+
+    with _refereed(home, "ext4", channel, ["0", "0"]) as order, ThreadPoolExecutor() as pool:
+        pids = order("start")
+        wrong += order("play 0")
+        tours = [pool.submit(tour, pid) for pid in pids]
+        while not all(one.done() for one in tours):
+            wrong += order("play_offsets")
+        for one in tours:
+            one.result()
+    return wrong
+
+
+@contextlib.contextmanager
+def _refereed(home: Node, file_system: str, channel: str, nodes: list[str]) -> Iterator[Callable[[str], list]]:
+    """Yields a function that gives the referee an order, and returns its answer."""
+    command = ["env", "-C", DIRECTORIES[file_system], PYTHON, "-S", "/tmp/order/referee.py", channel, *nodes]
+    with start(home, *command, user="om") as referee:
+
+        def order(words: str) -> list:
+            answer = ask(referee, words)
+            assert answer, home.path_of("/tmp/stderr-om").read_text()
+            return json.loads(answer)
+
+        yield order
 
 
 def _move(home: Node, pids: list[int], places: tuple[Place, Place]) -> None:

@@ -10,7 +10,7 @@ from omlab.node import DAEMON_LOG
 from tests.e2e.conftest import FIRST_POINTS_ONLY
 from tests.e2e.order import crossing_daemon
 from tests.e2e.order.program.looks import OUTPUT
-from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play
+from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play, play_on_tour
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.disks import cover_tmp
 from tests.support.placed_lab import PATIENT, wait_until_placing
@@ -53,3 +53,8 @@ def test_the_next_player_sees_the_last_change(lab, game):
     assert [wrong for wrong in outcome.wrong if (game.channel, wrong[0]) not in KNOWN_DIFFERENCES] == []
     away = sum(bool(place.node) for place in PAIRS[game.pair])
     assert len(outcome.recalls) == (away if game.channel == "Value" else 0), outcome.recalls
+
+
+@pytest.mark.parametrize("channel", ["flock", slow("semaphore"), slow("pipe"), slow("mkdir")])
+def test_the_rule_holds_while_the_players_move(lab, channel):
+    assert [wrong for wrong in play_on_tour(lab, channel, laps=3) if (channel, wrong[0]) not in KNOWN_DIFFERENCES] == []

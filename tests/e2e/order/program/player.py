@@ -70,9 +70,12 @@ class Player:
 
     def play(self, seed):
         """Each player changes each thing once. Only the first look after a turn is at risk, so it has just one."""
-        things = self.things
         names = [one for two in zip(shuffled(seed), shuffled(-seed - 1), strict=True) for one in two]
-        for step, name in enumerate([*names, *[OUTPUT] * OUTPUT_TURNS]):
+        self.take_turns(names, OUTPUT_TURNS)
+
+    def take_turns(self, names, output_turns=0):
+        things = self.things
+        for step, name in enumerate([*names, *[OUTPUT] * output_turns]):
             if step % 2 == self.number:
                 self.channel.after_look(self.turn)
                 if name == OUTPUT:

@@ -3,7 +3,8 @@
 It reads one order in each line, and answers in JSON:
 
 * `start` answers with the players' PIDs, so that the test can move them;
-* `play SEED` plays one round, and answers with the wrong looks.
+* `play SEED` plays one round, and answers with the wrong looks;
+* `play_offsets` plays a later round with only the inherited offset, which a move carries.
 """
 
 import json
@@ -16,6 +17,8 @@ from pathlib import Path
 from channels import CHANNELS, Exit
 from looks import OUTPUT, OUTPUT_TURNS
 from player import Player, Things, shuffled
+
+_OFFSET_TURNS = 100
 
 
 class Seat:
@@ -92,6 +95,10 @@ class Referee:
             return self._play_to_exits(int(seed)) + self._wrong_output(2)
         self._tell_both("play", int(seed))
         return self._hear_both() + self._wrong_output(OUTPUT_TURNS)
+
+    def play_offsets(self):
+        self._tell_both("take_turns", ["inherited offset"] * _OFFSET_TURNS)
+        return self._hear_both()
 
     def _play_to_exits(self, seed):
         wrong = []
