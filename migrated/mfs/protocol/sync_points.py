@@ -41,6 +41,11 @@ class SyncPoints:
         self._scopes = mmap.mmap(-1, _SLOTS)
         self._jobs: dict[int, tuple[SyncScope, Synchronize]] = {}
 
+    def close(self) -> None:
+        """Close both ends."""
+        self._shims_end.close()
+        self.proxys_end.close()
+
     @contextlib.contextmanager
     def serving(self, job: int, scope: SyncScope, synchronize: Synchronize) -> Iterator[None]:
         """In the shim's loop: meanwhile, call `synchronize` at each sync point of the job."""

@@ -188,5 +188,5 @@ def test_a_script_that_is_away_runs_a_sanitized_program(home: Node, sanitizer: s
         assert shell.stdin is not None
         shell.stdin.write(b"\n")
         assert shell.wait() == 7
-    assert "neither a thread nor a separate process" in home.log()[logged:]
+    home.wait_for(lambda: "neither a thread nor a separate process" in home.log()[logged:], "the recall's cause")
     assert not WRONG.search(home.log()[logged:])

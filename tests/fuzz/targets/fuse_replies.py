@@ -75,6 +75,7 @@ def run(data: bytes) -> bool:
     except Ended as end:
         return end.reason is not ProxyEndReason.BROKEN
     finally:
+        order.sync_points.close()
         for fd in (kernel, order.asked, order.changed, order.tell):
             os.close(fd)
     return True

@@ -27,6 +27,7 @@ from migrated.core.hints import Hints
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import facts as facts_module
+from omdiscd.balancing import programs as programs_module
 from omdiscd.balancing import surveys as surveys_module
 from omdiscd.balancing.away import MAX_ASKED, AwayWatch
 from omdiscd.balancing.bursts import Bursts
@@ -190,7 +191,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 
     sampler = SimpleNamespace(sweep=scan, command_of={1: "bash", 7: "om-guest"}.get)
     monkeypatch.setattr(facts_module, "Sampler", lambda: sampler)
-    monkeypatch.setattr(facts_module, "control_group", lambda pid: "/")
+    monkeypatch.setattr(programs_module, "control_group", lambda pid: "/")
     chosen = SimpleNamespace(rules=rules)
     administration = SimpleNamespace(processes=SimpleNamespace(rules=lambda pid: chosen.rules))
     facts = ProcessFactsOfHere(cast(AdminService, administration), migration)
