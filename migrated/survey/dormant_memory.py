@@ -21,6 +21,7 @@ from migrated.probe.maps import maps_lines
 from migrated.probe.shared_memory import has_touched, is_exclusive, shared_outside
 from migrated.probe.tree import Survey
 from migrated.ptrace.fd_state import is_same_open_file
+from omprotocol.process_rows import FIRST_ORDINARY_UID
 
 _BYTES_MAX: Final = 64 << 30
 """Each 4 GiB take a range in the jail's filter."""
@@ -66,12 +67,17 @@ def _untouched_mappings(pids: Collection[int]) -> list[DormantMapping]:
 
 
 def _caches(pids: Collection[int]) -> set[str]:
-    """The files that the tree can only read, and that another process writes, as a name service does with its cache.
+    """The system's files that the tree can only read and another process writes, as a name service does its cache.
 
-    A program mostly reads those at its start, so an earlier use predicts no later use.
+    A program mostly reads those at its start, so an earlier use predicts no later use.  A user's own data is different.
     """
-    read_only = ((file, one.name) for file, one in mapped_files(pids).items() if not one.is_writable)
-    return {name for file, name in read_only if is_used_outside({file: False}, pids)}
+    return {
+        one.name
+        for file, one in mapped_files(pids).items()
+        if not one.is_writable
+        and stat_cached(one.link).st_uid < FIRST_ORDINARY_UID
+        and is_used_outside({file: False}, pids)
+    }
 
 
 def _descriptors_of(files: Collection[FileKey], tree: Survey) -> frozenset[int] | None:

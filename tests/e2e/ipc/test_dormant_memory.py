@@ -80,7 +80,8 @@ def test_a_cache_that_another_process_writes_stays_at_home_although_it_was_read(
         "os.write(fd, b'first'); page = mmap.mmap(fd, 0); os.close(fd)"
     )
     with family(home, "pipe", server) as job:
-        job.ask("page.close(); fd = os.open(name, os.O_RDONLY); os.chmod(name, 0); 0")
+        job.ask("page.close(); fd = os.open(name, os.O_RDONLY); os.chmod(name, 0o600); 0")
+        home.run(["sh", "-c", "chown root /tmp/cache*"])
         assert job.ask("page = mmap.mmap(fd, 0, prot=mmap.PROT_READ); os.close(fd); page[:]") == "b'first'"
         assert not job.move("2")
         assert job.ask(IS_AWAY) == "True"
