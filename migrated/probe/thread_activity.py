@@ -24,8 +24,11 @@ _IDLE_LOOKS = 4
 _FUSE_WAIT = re.compile(b"request_wait_answer|fuse_.*request")
 """The kernel function in which a thread waits for a FUSE server, or the caller into which it is inlined."""
 _PASSING_WAIT = re.compile(b"^0$|seccomp|" + _FUSE_WAIT.pattern)
-_IMPOSED_WAIT = re.compile(b"^0$|freezer|" + _FUSE_WAIT.pattern)
-"""The kernel shows 0 for a thread that is still on a run queue, which it can be for a while after it has blocked."""
+_IMPOSED_WAIT = re.compile(b"^0$|freezer|get_signal|" + _FUSE_WAIT.pattern)
+"""The kernel shows 0 for a thread that is still on a run queue, which it can be for a while after it has blocked.
+
+Some builds inline the trap of the cgroup freezer into get_signal.
+"""
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
 
 
