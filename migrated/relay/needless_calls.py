@@ -28,9 +28,13 @@ class NeedlessCalls:
 
     def __init__(self) -> None:
         self._calls, self._period_ends_s, self._precaution_ends_s = 0, 0.0, math.inf
+        self.is_counting = False
+        """Set it once the body runs.  The last calls of CRIU's restore are made in the tree, and must not wait."""
 
     def needs_precaution(self, status: Mapping[str, str]) -> bool:
         """Count a call of the thread that has these fields in /proc/TID/status."""
+        if not self.is_counting:
+            return False
         if now() > self._period_ends_s:
             self._calls, self._period_ends_s = 0, now() + _PERIOD_S
         self._calls += 1

@@ -52,6 +52,9 @@ class GuestDormant(GuestSide):
             raise ValueError("the inherited descriptors of a process with a seccomp filter cannot be watched")
         self._note_closing(self._watched - self._placeholders(self.guest.body, self._watched))
 
+    def resume(self) -> None:
+        self._needless.is_counting = True
+
     async def run(self) -> None:
         while await self._is_closing.wait():
             await asyncio.sleep(_POLL_S)

@@ -48,6 +48,9 @@ class GuestDormantMemory(GuestSide):
         if self._watched and arrival.is_confined:
             raise ValueError("the shared memory of a process with a seccomp filter cannot be watched")
 
+    def resume(self) -> None:
+        self._needless.is_counting = True
+
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if not self._watched:
             return False

@@ -29,6 +29,7 @@ FINDERS = (
     "xargs,lockf,placed,5:busy,20:finish",
     "consumers,stop-file,wide,0:point,2:cut,2:finish,8:return",
     "fork-pool,fork-exec,asyncio,wide,4:finish",
+    "consumers,temporary,gzip-child,stop-file,moved,asyncio,wide-checkpoint,unused-page,3:finish",
     "make,turns-by-flock,stop-file,0.5:home,1:home,2:move,5:finish",
 )
 """Jobs that have found a fault."""
