@@ -6,23 +6,27 @@ import contextlib
 from collections.abc import Callable
 
 from migrated.core.errors import ProcessGone
+from migrated.core.syscall_table import numbers_of
+from migrated.probe.status import ProcessVanished, syscalls_of_threads
 from migrated.ptrace.freezer import is_freezing
 from migrated.ptrace.seize import release_all
 from migrated.ptrace.short_transfers import repair_threads
 from migrated.ptrace.tracee import Tracee
 
+_EXECS = numbers_of("execve execveat")
+
 
 def repeat_call(tid: int, interrupt: Callable[[], None]) -> bool:
     """`interrupt` ends the call with ERESTARTNOINTR or EINTR.  Returns whether it was called.
 
-    A thread that has another tracer, or is being frozen, is left alone.  Blocks until the thread has left the call.
-    Raises OSError, TimeoutError.
+    A thread that has another tracer, or is being frozen, is left alone.  So is a process in execve(2), which has the
+    lock that ptrace needs.  Blocks until the thread has left the call.  Raises OSError, TimeoutError.
     """
     try:
-        if is_freezing(tid):
+        if is_freezing(tid) or any(call.number in _EXECS for _, call in syscalls_of_threads(tid)):
             return False
         tracee = Tracee(tid)
-    except (ProcessGone, PermissionError):
+    except (ProcessGone, ProcessVanished, PermissionError):
         return False
     try:
         with contextlib.suppress(ProcessGone):
