@@ -51,7 +51,8 @@ input()
 SCRIPT = """
 pipeline() { python3 -ISc "
 import os
-while not os.path.exists('$1.$$'): os.write(1, os.urandom(1 << 16))" | gzip -1 >/dev/null; }
+block = os.urandom(1 << 16)
+while not os.path.exists('$1.$$'): os.write(1, block)" | gzip -1 >/dev/null; }
 pipeline first
 sh -c 'echo $$ $(grep Seccomp: /proc/$$/status); read go'
 pipeline second
