@@ -21,6 +21,7 @@ from tests.support.placed_lab import is_placed
 
 PROGRAM = Path(__file__).with_name("program")
 DIRECTORIES = {"ext4": "/tmp", "tmpfs": "/var/tmp"}
+_STARTS = 3
 
 
 class Place(NamedTuple):
@@ -79,9 +80,21 @@ def drawn_games(seed: int, delays: int) -> list[Game]:
     ]
 
 
+class _NotPlaced(Exception):
+    """A start that takes too long runs at home and is then moved.  That is correct, but not the game's pair."""
+
+
 def play(cluster: Cluster, game: Game) -> Outcome:
     """Play one round for each delay, after one without any, in which the helpers start their threads."""
-    home, places, wrong = cluster.nodes[1], PAIRS[game.pair], []
+    wrong: list[tuple[str, str, str]] = []
+    for _ in range(_STARTS - 1):
+        with contextlib.suppress(_NotPlaced):
+            return _play(cluster, game, wrong)
+    return _play(cluster, game, wrong)
+
+
+def _play(cluster: Cluster, game: Game, wrong: list[tuple[str, str, str]]) -> Outcome:
+    home, places = cluster.nodes[1], PAIRS[game.pair]
     hosts = [cluster.nodes[node] for node in {place.node for place in places} - {0}]
     nodes = [str(place.node * place.is_placed) for place in places]
     with _refereed(home, game.file_system, game.channel, nodes) as order:
@@ -131,9 +144,9 @@ def _refereed(home: Node, file_system: str, channel: str, nodes: list[str]) -> I
 
 def _move(home: Node, pids: list[int], places: tuple[Place, Place]) -> None:
     for pid, place in zip(pids, places, strict=True):
-        if place.is_placed:
-            assert is_placed(home, pid), _explain(home, pid)
-        elif place.node:
+        if place.is_placed and not is_placed(home, pid):
+            raise _NotPlaced(_explain(home, pid))
+        if place.node and not place.is_placed:
             clusters.ask(home, "migrate", pid=pid, to=place.node)
 
 
