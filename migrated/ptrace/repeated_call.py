@@ -5,15 +5,13 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 
+from migrated.core.descriptor_uses import EXECS
 from migrated.core.errors import ProcessGone
-from migrated.core.syscall_table import numbers_of
 from migrated.probe.status import ProcessVanished, syscalls_of_threads
 from migrated.ptrace.freezer import is_freezing
 from migrated.ptrace.seize import release_all
 from migrated.ptrace.short_transfers import repair_threads
 from migrated.ptrace.tracee import Tracee
-
-_EXECS = numbers_of("execve execveat")
 
 
 def repeat_call(tid: int, interrupt: Callable[[], None]) -> bool:
@@ -23,7 +21,7 @@ def repeat_call(tid: int, interrupt: Callable[[], None]) -> bool:
     lock that ptrace needs.  Blocks until the thread has left the call.  Raises OSError, TimeoutError.
     """
     try:
-        if is_freezing(tid) or any(call.number in _EXECS for _, call in syscalls_of_threads(tid)):
+        if is_freezing(tid) or any(call.number in EXECS for _, call in syscalls_of_threads(tid)):
             return False
         tracee = Tracee(tid)
     except (ProcessGone, ProcessVanished, PermissionError):
