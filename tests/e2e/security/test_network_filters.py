@@ -2,17 +2,32 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 
 import pytest
 
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.conftest import FIRST_POINTS_ONLY, PROGRAMS, PYTHON, ask, migrate, start
+from tests.support.clusters import configure, own_cluster, start_daemons, stay
 from tests.support.placed_lab import wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ECHOES = "sh", "-c", "echo ready; exec cat"
 REASON = "confined by a network filter on its cgroup job.service"
+
+
+@pytest.fixture(scope="module")
+def home(run_label: str) -> Iterator[Node]:
+    """Its catcher has real-time priority, as on a real machine.  Without that, a program can begin before its check."""
+    with own_cluster(2, f"{run_label}-filters", start_daemon=False, real_time=True) as cluster:
+        for node in cluster.nodes.values():
+            configure(node, FIRST_POINTS_ONLY)
+        start_daemons(*cluster.nodes.values())
+        stay(*cluster.nodes.values())
+        shutil.copy(PROGRAMS / "filtered.py", cluster.nodes[1].path_of("/tmp"))
+        wait_until_placing(cluster.nodes[1])
+        yield cluster.nodes[1]
 
 
 @pytest.fixture
@@ -37,7 +52,6 @@ def test_a_job_below_a_filter_does_not_move(home: Node, in_slice: list[str], pro
 
 
 def test_its_programs_do_not_start_on_another_node(home: Node, in_slice: list[str]) -> None:
-    wait_until_placing(home)
     ran = home.run([*in_slice, "egress", "0", "mosrun", "-2", "grep", "Seccomp:", "/proc/self/status"])
     assert ran.stdout.split() == ["Seccomp:", "0"]
     home.wait_for(lambda: f"it is {REASON}" in home.run(["mosctl", "decisions"]).stdout, "the reason")
