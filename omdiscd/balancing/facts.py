@@ -64,7 +64,7 @@ ARRIVING_S = 5.0
 ACTIVE = 0.02
 """A process that has lately wanted less of a processor has no say in the division into subtrees."""
 LINKED_AFTER_S = 0.3
-"""The channels of a younger process are not read: most such processes soon end, and their traffic is not known yet."""
+"""The channels of a younger process are read only if it may be moved: most such processes soon end."""
 PAUSED_BYTES = 16 << 20
 """A smaller process is not surveyed early for want of memory."""
 YOUNG_S = 2.0
@@ -186,7 +186,8 @@ class ProcessFactsOfHere:
             return pid in away or bool(member(pid).sample.exempt) or member(pid).sample.locked
 
         busy = {entry.pid: member(entry.pid).sample for entry in seen}
-        forest = self.forest = self._forest(busy, away, uptime, now)
+        lasting = {pid for pid, one in busy.items() if one.program and not (is_too_short and is_too_short(one, now))}
+        forest = self.forest = self._forest(busy, lasting, away, uptime, now)
         own = forest.subtrees(must_stay, largest_share, self._surveys.refused())
         subtrees = [pids for root, pids in own.items() if self._guest_above(root) is None]
         subtrees += [forest.members(pid) for pid in self._guests if pid in self._sampler.processes]
@@ -245,18 +246,21 @@ class ProcessFactsOfHere:
         guests = self._guests
         return next((guests[one.pid] for one in self._lineage(pid) if one.pid in guests), None) if guests else None
 
-    def _forest(self, busy: Mapping[int, ProcessSample], away: set[int], uptime: float, now: float) -> Forest:
+    def _forest(
+        self, busy: Mapping[int, ProcessSample], lasting: set[int], away: set[int], uptime: float, now: float
+    ) -> Forest:
         everyone = self._sampler.processes
         no_jobs = away | {pid for pid, sample in busy.items() if sample.exempt or sample.yields}
         lately = (one for one in everyone.values() if one.pid in busy or one.demand >= ACTIVE)
         jobs = [one for one in lately if one.pid not in no_jobs and one.command not in OWN]
-        channels = self._channels.of([one for one in jobs if age_s(one, uptime) >= LINKED_AFTER_S], uptime, now)
+        linkable = [one for one in jobs if one.pid in lasting or age_s(one, uptime) >= LINKED_AFTER_S]
+        channels = self._channels.of(linkable, uptime, now)
         # A parent that only waits may have made the memory that its child uses.
         sharing = {everyone[pid].parent for pid, found in channels.items() if found.memory} & everyone.keys()
-        # The next stage of a new pipeline waits for its first data.
-        writers = (everyone[pid] for pid, found in channels.items() if found.writes)
-        starting = {(one.parent, one.group) for one in writers if one.cpu_s < UNPROVEN_CPU_S}
-        stages = {pid for pid, one in everyone.items() if (one.parent, one.group) in starting and one.demand < ACTIVE}
+        # The other stages of a new pipeline may be waiting for their first data, or for room in the pipe.
+        piped = (everyone[pid] for pid, found in channels.items() if found.writes or found.standard_input)
+        starting = {(one.parent, one.group) for one in piped if one.cpu_s < UNPROVEN_CPU_S}
+        stages = {pid for pid, one in everyone.items() if (one.parent, one.group) in starting}
         waiting = [everyone[pid] for pid in (sharing | stages) - channels.keys() - no_jobs]
         channels |= self._channels.of(waiting, uptime, now)
         active = {

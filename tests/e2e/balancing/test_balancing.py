@@ -52,7 +52,7 @@ SCRIPT = """
 pipeline() { python3 -ISc "
 import os
 block = os.urandom(1 << 16)
-while not os.path.exists('$1.$$'): os.write(1, block)" | gzip -1 >/dev/null; }
+while not os.path.exists('$1.$$'): os.write(1, block)" | gzip -1 | gzip -1 >/dev/null; }
 pipeline first
 sh -c 'echo $$ $(grep Seccomp: /proc/$$/status); read go'
 pipeline second
@@ -184,7 +184,8 @@ def test_one_of_two_jobs_with_children_moves_once_and_as_a_whole(small: Cluster,
 def test_a_script_leaves_for_each_pipeline_and_starts_its_next_command_at_home(small: Cluster, shell: str) -> None:
     home = small.nodes[1]
     with ExitStack() as ends:
-        ends.enter_context(home.popen(["nomig", PYTHON, "-c", SPIN], user="om"))
+        for _ in range(2):  # so that the pipeline is half of the load, and worth a move as a whole
+            ends.enter_context(home.popen(["nomig", PYTHON, "-c", SPIN], user="om"))
         script = ends.enter_context(home.popen([shell, "-c", SCRIPT], user="om", stdin=PIPE, stdout=PIPE))
         home.wait_for(lambda: _nodes_of(home, [script.pid]) == [2], "the first pipeline away", SPREAD_S)
         home.path_of(f"{ORDINARY_HOME}/first.{script.pid}").touch()

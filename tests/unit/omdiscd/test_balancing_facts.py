@@ -318,15 +318,20 @@ def test_a_subtree_stays_while_it_maps_new_shared_files(bench):
 
 
 @pytest.mark.parametrize(("cpu_s", "codes"), [(0.3, ["starting-stage"]), (1.5, [])])
-def test_a_new_stage_stays_although_its_reader_is_idle(bench, cpu_s, codes):
+@pytest.mark.parametrize("is_young", [False, True])
+@pytest.mark.parametrize("idle_stage", ["reader", "writer"])
+def test_a_new_stage_stays_although_its_neighbour_is_idle(bench, monkeypatch, idle_stage, is_young, cpu_s, codes):
+    if is_young:
+        monkeypatch.setattr(facts_module, "uptime_s", lambda: 0.1)
     with (
         subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer,
-        subprocess.Popen(["cat"], stdin=writer.stdout) as reader,
+        subprocess.Popen(["cat"], stdin=writer.stdout, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as reader,
         writer.stdin,
     ):
+        busy, idle = (writer, reader) if idle_stage == "reader" else (reader, writer)
         bench.sweep[:] = [
-            dataclasses.replace(CHILD, pid=writer.pid, cpu_s=cpu_s),
-            dataclasses.replace(IDLE_CHILD, pid=reader.pid),
+            dataclasses.replace(CHILD, pid=busy.pid, cpu_s=cpu_s),
+            dataclasses.replace(IDLE_CHILD, pid=idle.pid),
         ]
         (sample,) = bench.facts.sample(0.0, 1, (2, 3))
     assert [why.code for why in sample.vetoes] == codes
