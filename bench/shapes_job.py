@@ -23,6 +23,8 @@ from typing import Any
 JOBS = 4
 STEP_S = 0.25
 _BLOCK_BYTES = 12_500_000
+_TABLE_BYTES = 600_000_000
+_ROUNDS = 8
 _FORK = multiprocessing.get_context("fork")
 _SELF = shlex.join([sys.executable, __file__])
 _shared: list[Any] = []
@@ -97,6 +99,22 @@ def _pool_plain(steps: int) -> int:
         return sum(pool.map(_compute, [1.0] * steps, 1))
 
 
+def _pool_per_round(steps: int) -> int:
+    """As when a function that makes a pool is called in a loop."""
+    return sum(_pool_plain(len(range(number, steps, _ROUNDS))) for number in range(_ROUNDS))
+
+
+def _look_up(step: int) -> int:
+    return _compute() * int(_shared[0][step * mmap.PAGESIZE % _TABLE_BYTES])
+
+
+def _large_parent(steps: int) -> int:
+    """The workers inherit a table, and only read it."""
+    _shared.append(bytearray(b"\1") * _TABLE_BYTES)
+    with _FORK.Pool(JOBS) as pool:
+        return sum(pool.map(_look_up, range(steps), 1))
+
+
 def _pool_manager(steps: int) -> int:
     with _FORK.Manager() as manager:
         table = manager.dict()
@@ -146,6 +164,8 @@ _JOBS: dict[str, Callable[[int], int]] = {
 }
 _POOLS = {
     "pool-plain": _pool_plain,
+    "pool-per-round": _pool_per_round,
+    "large-parent": _large_parent,
     "pool-manager": _pool_manager,
     "pool-unused-page": _pool_unused_page,
     "pool-counter": _pool_counter,
