@@ -66,6 +66,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     piped_bytes: float = 0.0  # the part of `io_bytes` that it has exchanged with stages outside its subtree
     is_streaming: bool = False  # see `Forest.is_streaming`
     inherited_bytes: float = 0.0  # the part of `rss_bytes` that is counted for another member
+    pool_workers: int = 1  # how many busy processes here take tasks from the same queue, itself included
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):

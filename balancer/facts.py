@@ -93,6 +93,7 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     is_placeable_compiler: bool = False  # see ProcessSample, also for the next
     is_wide: bool = False
     descendants: tuple[int, ...] = ()  # they move with it, and are included in these facts
+    pool_workers: int = 1  # see ProcessSample
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

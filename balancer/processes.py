@@ -150,6 +150,7 @@ class TrackedProcess:
             asked_bytes=sample.asked_bytes,
             is_placeable_compiler=sample.is_placeable_compiler,
             is_wide=sample.is_wide,
+            pool_workers=sample.pool_workers,
         )
 
 

@@ -56,6 +56,14 @@ def _remaining_s(process: ProcessFacts) -> float:
     return (process.cpu_s if process.remaining_s is None else process.remaining_s) * min(1.0, process.demand)
 
 
+def _work_from_pool_s(process: ProcessFacts, share: float) -> float:
+    """The CPU time left to a worker that gets a processor of its own, if its pool has done half of its work.
+
+    It then takes more tasks from the queue than its siblings, which each have `share` of a processor.
+    """
+    return process.cpu_s * process.pool_workers / (process.pool_workers * share + 1)
+
+
 def _is_idle(peer: PeerFacts) -> bool:
     return not (peer.refuses or peer.distrust) and peer.load + min(1.0, peer.cpus) / 2 < peer.cpus
 
@@ -72,9 +80,11 @@ class Prospect:
         if process.remaining_s is None:
             self.life_s = max(limits.least_life_s, process.cpu_s)
             lasting = lasting_s(process, own, limits)
-            is_cheap = process.is_wide and process.rss_bytes < _CHEAP_BYTES
-            if is_cheap and any(map(_is_idle, view.peers)):  # any overload is an imbalance then
-                lasting = max(lasting, min(self.life_s, own.crowded_s))
+            if process.is_wide and any(map(_is_idle, view.peers)):
+                self.life_s = max(self.life_s, _work_from_pool_s(process, self._share))
+                # Any overload is an imbalance then.
+                imbalance_s = max(own.steady_s, own.crowded_s if size < _CHEAP_BYTES else 0.0)
+                lasting = max(lasting, min(self.life_s, imbalance_s))
         else:
             self.life_s = process.remaining_s
             queued_s = (backlog - _remaining_s(process)) / max(1.0, own.cpus)

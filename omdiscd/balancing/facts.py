@@ -208,6 +208,8 @@ class ProcessFactsOfHere:
                 busy[pid].vetoes = (_why_in_no_subtree(member(one).sample for one in assistants if one not in away),)
         self._local_calls.keep_only(self._in_the_kernel)
         self._pool_tasks.keep_only(busy)
+        for pid, size in self._pool_tasks.pool_sizes().items():
+            busy[pid].pool_workers = size
         self._add_asked(found := list(samples.values()))
         return found
 

@@ -8,6 +8,7 @@ counts is the estimate, so that the worker's own use of files does not count as 
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import Container
 from typing import NamedTuple
 
@@ -50,6 +51,12 @@ class PoolTasks:
             self._known[key] = main, counts, recent
             return recent if recent.tasks else None
         return None
+
+    def pool_sizes(self) -> dict[int, int]:
+        """By the PID of each worker that has gone on to a second task: how many such workers its pool has."""
+        mains = {pid: main for (pid, _), (main, seen, _) in self._known.items() if seen.reads >= 4 and seen.writes}
+        sizes = Counter(mains.values())
+        return {pid: sizes[main] for pid, main in mains.items()}
 
     def keep_only(self, pids: Container[int]) -> None:
         """Forget the other processes."""

@@ -96,6 +96,23 @@ def test_a_large_worker_of_a_wide_job_moves_sooner(rss_bytes: float, cpu_s: floa
 
 
 @pytest.mark.parametrize(
+    ("cpu_s", "pool_workers", "is_wide", "peer_load", "moves"),
+    [
+        (2.0, 4, True, 0.0, True),
+        (1.0, 4, True, 0.0, False),
+        (2.0, 1, True, 0.0, False),
+        (2.0, 4, False, 0.0, False),
+        (2.0, 4, True, 1.0, False),
+    ],
+)
+def test_a_worker_that_would_take_over_tasks_of_its_siblings_moves_sooner(
+    cpu_s: float, pool_workers: int, is_wide: bool, peer_load: float, moves: bool
+) -> None:
+    pool = (process(pid, cpu_s=cpu_s, rss_bytes=600e6, is_wide=is_wide, pool_workers=pool_workers) for pid in range(4))
+    assert isinstance(choose(view(*pool, peers=(peer(2, peer_load),), steady_s=4 * cpu_s), 1), MoveTo) == moves
+
+
+@pytest.mark.parametrize(
     ("cpu_s", "soon_bytes", "moves"), [(0.3, 200e6, False), (0.3, 0, True), (0.3, 500e6, True), (1.5, 200e6, True)]
 )
 def test_a_large_program_stays_while_it_loads(cpu_s: float, soon_bytes: float, moves: bool) -> None:
