@@ -464,7 +464,16 @@ NAMES: dict[str, dict[str, str]] = {
     "mfs.ops_directories": {"list_ahead": "prefetch_listing"},
     "mfs.ops_files": {"SENT_ALONG_BYTES": "PUSH_MAX_BYTES"},
     "mfs.promises": {"MAX_PROMISES": "MAX_ATTR_LEASES", "PROMISED_S": "ATTR_LEASE_S", "Promises": "AttrLeases"},
+    "mfs.protocol.dir_leases": {
+        "AMENDMENT": "omcompat.mfs_codes.AMENDMENT",
+        "DIR_LEASE": "omcompat.mfs_codes.DIR_LEASE",
+    },
+    "mfs.protocol.empty_xattrs": {"NO_XATTRS": "omcompat.mfs_codes.NO_XATTRS"},
     "mfs.protocol.inode": {"Node": "Inode"},
+    "mfs.protocol.invalidation_order": {"ECHO": "omcompat.mfs_codes.ECHO"},
+    "mfs.protocol.local_close": {"LOCAL_CLOSE": "omcompat.mfs_codes.LOCAL_CLOSE"},
+    "mfs.protocol.prefetched_replies": {"PREFETCH": "omcompat.mfs_codes.PREFETCH"},
+    "mfs.protocol.write_behind": {"CREDIT": "omcompat.mfs_codes.CREDIT", "DONE": "omcompat.mfs_codes.DONE"},
     "mfs.pump": {"PumpEnd": "ProxyResult", "pump": "run_proxy"},
     "mfs.record_locks": {"Place": "OwnerAndFile"},
     "mfs.retelling": {

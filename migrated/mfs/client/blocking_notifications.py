@@ -15,9 +15,10 @@ import threading
 from typing import Final
 
 from migrated.linux.procfs import read_stat_line
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_structs import HEADER, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import MAX_REQUEST_BYTES, error_reply
-from migrated.mfs.protocol.invalidation_order import ECHO, echo_of
+from migrated.mfs.protocol.invalidation_order import echo_of
 
 _POLL_S: Final = 0.001
 
@@ -80,7 +81,7 @@ class BlockingNotifier:
             if self._after is not None:
                 self._after.wait()
             with contextlib.suppress(OSError):  # an inode, a name or a request that the kernel has forgotten
-                if REPLY_HEADER.unpack(message)[1:] == (ECHO, 0):
+                if REPLY_HEADER.unpack(message)[1:] == (Extension.ECHO, 0):
                     self._echo_sender.send(echo_of(message))
                 else:
                     os.write(self._fuse_fd, message)

@@ -16,6 +16,7 @@ from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.client.pushed_replies import PushedReplies, slots_of
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode
 from migrated.mfs.protocol.fuse_init import KNOWS_NO_OPENS
 from migrated.mfs.protocol.fuse_structs import ATTR, ATTR_HEAD, ENTRY_HEAD, HEADER, READ_IN, REPLY_HEADER
@@ -30,16 +31,7 @@ from migrated.mfs.protocol.fuse_wire import (
     store_pages,
 )
 from migrated.mfs.protocol.new_files import CompilerOutputs
-from migrated.mfs.protocol.no_opens import (
-    CONTENTS,
-    DROP_PAGES,
-    HANDLE,
-    NEEDS_HOME,
-    PUSHED_ATTRIBUTES,
-    PUSHED_ENTRY,
-    parse_about_node,
-    writing_handle,
-)
+from migrated.mfs.protocol.no_opens import HANDLE, NEEDS_HOME, parse_about_node, writing_handle
 from migrated.mfs.protocol.open_leases import open_report
 
 _FOR_ATTRIBUTES: Final = frozenset({Opcode.LOOKUP, Opcode.GETATTR, Opcode.STATX})
@@ -176,17 +168,17 @@ class CompilerMode(ProxyMode):
     def notified(self, code: int, message: memoryview, now: float) -> None:
         if code == Notify.INVAL_ENTRY:
             self._pushed.drop_name(invalidated_name(message))
-        elif code == CONTENTS:
+        elif code == Extension.CONTENTS:
             self._announced = parse_about_node(message)
-        elif code == DROP_PAGES:
+        elif code == Extension.DROP_PAGES:
             self._forget(node_id := parse_about_node(message)[0])
             self._dropper.tell(memoryview(invalidate_pages(node_id)))
-        elif code == PUSHED_ENTRY:
+        elif code == Extension.PUSHED_ENTRY:
             directory, rest = parse_about_node(message)
             name, _, entry = rest.partition(b"\0")
             self._record(Opcode.LOOKUP, directory, entry, now, may_keep=True)
             self._pushed.add_entry((directory, name), entry, now)
-        elif code == PUSHED_ATTRIBUTES:
+        elif code == Extension.PUSHED_ATTRIBUTES:
             directory, body = parse_about_node(message)
             self._pushed.directories[directory] = now + ATTR_HEAD.unpack(body).attr_valid, body[ATTR_HEAD.size :]
 

@@ -28,9 +28,9 @@ from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.order_gate import GATED, OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode
-from migrated.mfs.protocol.content_digests import CONTENT
-from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
+from migrated.mfs.protocol.dir_leases import DirLeaseCache
+from migrated.mfs.protocol.empty_xattrs import XattrCache
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import FMODE_EXEC, UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
 from migrated.mfs.protocol.fuse_structs import HEADER, OPEN_IN, WRITE_IN, WRITE_OUT
@@ -45,14 +45,13 @@ from migrated.mfs.protocol.fuse_wire import (
     invalidate_pages,
     reply,
 )
-from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
-from migrated.mfs.protocol.local_close import LOCAL_CLOSE
+from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.no_opens import NEEDS_HOME
-from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
+from migrated.mfs.protocol.prefetched_replies import PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.second_mounts import STAND_IN
 from migrated.mfs.protocol.sequence import Counts
-from migrated.mfs.protocol.write_behind import CREDIT, DONE, LATE_BYTES, LATE_S, MAX_MERGED_BYTES, WriteBehind
+from migrated.mfs.protocol.write_behind import LATE_BYTES, LATE_S, MAX_MERGED_BYTES, WriteBehind
 
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
 LAZY_S, _LAZY_BYTES = 0.002, 4096
@@ -439,34 +438,34 @@ class ProxyConnection:
     def _notify(self, code: int, message: memoryview) -> None:
         """Handle an unsolicited message. Invalidating names or pages can block; invalidating attributes cannot."""
         self._mode.notified(code, message, self._received_at)
-        if code in (Notify.INVAL_ENTRY, ECHO):
+        if code in (Notify.INVAL_ENTRY, Extension.ECHO):
             self._write_blocking(message)
             if code == Notify.INVAL_ENTRY and self._gate is not None:
                 self._forget_attributes(directory := number_in(message))
                 self._gate.names.add(directory)
-        elif code == STALE_PAGES:
+        elif code == Extension.STALE_PAGES:
             self._drop_pages(memoryview(invalidate_pages(number_in(message))))
-        elif code == FORGET_WANTED:
+        elif code == Extension.FORGET_WANTED:
             self._forgets_wanted.append(number_in(message))
-        elif code == NO_XATTRS:
+        elif code == Extension.NO_XATTRS:
             self._xattrs.record(message, time.monotonic())
         elif code == Notify.STORE:
             self._store(message)
-        elif code == DONE and self._write_behind:
+        elif code == Extension.DONE and self._write_behind:
             self._write_behind.done(message)
-        elif code == CREDIT and self._write_behind:
+        elif code == Extension.CREDIT and self._write_behind:
             self._write_behind.record(message, time.monotonic())
-        elif code == LOCAL_CLOSE:
+        elif code == Extension.LOCAL_CLOSE:
             self._mode.closes.is_allowed = True
-        elif code == PREFETCH:
+        elif code == Extension.PREFETCH:
             self._prefetched.record(message, time.monotonic())
-        elif code == DIR_LEASE:
+        elif code == Extension.DIR_LEASE:
             self._dir_leases.record(message, time.monotonic())
-        elif code in (AMENDMENT, ABSENCE):
-            self._dir_leases.amended(message, is_absent=code == ABSENCE)
-        elif code == CACHE_MISSING:
+        elif code in (Extension.AMENDMENT, Extension.ABSENCE):
+            self._dir_leases.amended(message, is_absent=code == Extension.ABSENCE)
+        elif code == Extension.CACHE_MISSING:
             self._dir_leases.allow_caching(message)
-        elif code == CONTENT and self._copies is not None:
+        elif code == Extension.CONTENT and self._copies is not None:
             self._copies.record(message)
             if self._cached is not None:
                 self._cached.record(message)

@@ -26,10 +26,10 @@ from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.order_gate import OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode, StandingMode
-from migrated.mfs.protocol.no_opens import NO_OPENS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.write_behind import LATE_WRITES, SOON_S
+from migrated.mfs.protocol.write_behind import SOON_S
 from omprotocol.timeouts import scaled
 
 STALL_S: Final = scaled(30.0)
@@ -92,9 +92,9 @@ def run_proxy(
         notifier = BlockingNotifier(fuse_fd, after=dropper)
         compilers_dropper = BlockingNotifier(fuse_fd)  # it also delays writes, for whose pages `dropper` may wait
         flushes = order if isinstance(order, RequestOrder) else None
-        modes: dict[int, ProxyMode] = {} if flushes is None else {LATE_WRITES: StandingMode(jobs)}
+        modes: dict[int, ProxyMode] = {} if flushes is None else {Extension.LATE_WRITES: StandingMode(jobs)}
         if modes and jobs is not None and held is not None:
-            modes[NO_OPENS] = CompilerMode(jobs, held, compilers_dropper)
+            modes[Extension.NO_OPENS] = CompilerMode(jobs, held, compilers_dropper)
         points = None if flushes is None else flushes.sync_points
         gate = OrderGate(ExpiringNames(fuse_fd, notifier), points, jobs, roots)
         connection = ProxyConnection(

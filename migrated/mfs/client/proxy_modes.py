@@ -7,13 +7,14 @@ compiler_mode.  The methods take whole messages, and `now` is in monotonic secon
 from __future__ import annotations
 
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_init import KNOWS_STANDING, REPORTS_OPENS
 from migrated.mfs.protocol.fuse_wire import reply
 from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.locked_files import LockedFiles
 from migrated.mfs.protocol.new_files import NewFiles
-from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache, open_report
+from migrated.mfs.protocol.open_leases import OpenLeaseCache, open_report
 
 
 class ProxyMode:
@@ -134,7 +135,7 @@ class StandingMode(ProxyMode):
         return False
 
     def notified(self, code: int, message: memoryview, now: float) -> None:
-        if code == OPEN_LEASE:
+        if code == Extension.OPEN_LEASE:
             self._open_leases.record(message)
 
     def invalidated(self, node_id: int) -> None:

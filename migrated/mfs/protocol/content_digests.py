@@ -17,12 +17,10 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification
 from omprotocol.atomic_file import replace_file
 
-CONTENT: Final = NO_XATTRS << 9
-"""Code of the message that states or withdraws the digest of a file. The proxy consumes it."""
 _SYSTEM_TREE: Final = "/usr"
 _TREES_FILE: Final = "mfs/equal-trees.json"
 TABLE_NAME: Final = "content-digests.table"
@@ -50,7 +48,7 @@ class FileDigest(NamedTuple):
 
 def content_message(node_id: int, size: int = 0, digest: bytes = b"", path: bytes = b"") -> bytes:
     """Build the message that the file at `path` has this digest. With `node_id` alone, it withdraws an earlier one."""
-    return notification(CONTENT, _HEAD.pack(node_id, size, digest) + path)
+    return notification(Extension.CONTENT, _HEAD.pack(node_id, size, digest) + path)
 
 
 def parse_content_message(message: memoryview) -> tuple[int, int, bytes, bytes]:

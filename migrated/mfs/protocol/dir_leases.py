@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import (
     ENTRY_BYTES,
@@ -30,14 +30,6 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 
-DIR_LEASE: Final = NO_XATTRS << 5
-"""Code of the message that replaces a directory's lease. The proxy consumes it."""
-AMENDMENT: Final = NO_XATTRS << 6
-"""Code of the message that takes one name out of a lease, so that its lookups go to home."""
-ABSENCE: Final = NO_XATTRS << 11
-"""Code of the message that a name which the lease lists is missing, until the next amendment for it."""
-CACHE_MISSING: Final = NO_XATTRS << 12
-"""Code of the message that the kernel may cache the names that a lease does not list, until that lease ends."""
 _HEAD: Final = struct.Struct("=QIIdII")
 _NODE_ID: Final = struct.Struct("=Q")
 _USER: Final = struct.Struct("=24xII")
@@ -60,7 +52,7 @@ def lease_message(
     """
     listed = b"\0".join([*entries, *names])
     head = _HEAD.pack(directory, *user, held_s, len(entries), len(listed))
-    return notification(DIR_LEASE, b"".join([head, listed, *entries.values()]))
+    return notification(Extension.DIR_LEASE, b"".join([head, listed, *entries.values()]))
 
 
 def revocation(directory: int) -> bytes:
@@ -70,17 +62,17 @@ def revocation(directory: int) -> bytes:
 
 def amendment(directory: int, name: bytes) -> bytes:
     """Build the message that a name has appeared or its file has changed."""
-    return notification(AMENDMENT, _NODE_ID.pack(directory) + name)
+    return notification(Extension.AMENDMENT, _NODE_ID.pack(directory) + name)
 
 
 def absence(directory: int, name: bytes) -> bytes:
     """Build the message that a listed name has been removed."""
-    return notification(ABSENCE, _NODE_ID.pack(directory) + name)
+    return notification(Extension.ABSENCE, _NODE_ID.pack(directory) + name)
 
 
 def caching_allowed(directory: int) -> bytes:
     """Build the CACHE_MISSING message for the lease that was sent last."""
-    return notification(CACHE_MISSING, _NODE_ID.pack(directory))
+    return notification(Extension.CACHE_MISSING, _NODE_ID.pack(directory))
 
 
 class _Lease(NamedTuple):

@@ -19,13 +19,12 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, GETXATTR_OUT, Buffer
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, error_reply, notification, reply
 from migrated.mfs.protocol.inode import Inode
 
-NO_XATTRS: Final = 1 << 16
-"""Code of the message that lists what files lack. The proxy consumes it."""
 ACL_PREFIX: Final = b"system.posix_acl_"
 SELINUX: Final = b"security.selinux"
 LACKS_ACL, LACKS_CAPABILITY, LACKS_ALL, LABELS_UNSUPPORTED = 1, 2, 4, 8
@@ -56,7 +55,7 @@ def lacking(files: Iterable[tuple[Inode, float]], *, has_labels: bool) -> bytes:
     records = [
         _RECORD.pack(node.id, what | labels, for_s) for node, for_s in files if (what := _lacked(node)) is not None
     ]
-    return notification(NO_XATTRS, b"".join(records)) if records else b""
+    return notification(Extension.NO_XATTRS, b"".join(records)) if records else b""
 
 
 def may_have_acl(node: Inode) -> bool:
@@ -86,7 +85,7 @@ def _lacked(node: Inode) -> int | None:
 
 def lacks(node_id: int, what: int, believed_s: float) -> bytes:
     """Build the message that a file lacks `what` (LACKS_*). It replaces earlier messages about the file."""
-    return notification(NO_XATTRS, _RECORD.pack(node_id, what, believed_s))
+    return notification(Extension.NO_XATTRS, _RECORD.pack(node_id, what, believed_s))
 
 
 @functools.lru_cache(maxsize=16)

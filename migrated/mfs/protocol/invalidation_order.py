@@ -18,30 +18,23 @@ from typing import Final
 
 from migrated.linux.limits.shortage import is_shortage
 from migrated.linux.syscalls import copy_descriptor
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Counts, Order
 
-ECHO: Final = NO_XATTRS << 4
-"""Code of the message that the proxy echoes once its kernel has received all earlier messages."""
-STALE_PAGES: Final = NO_XATTRS + 8
-"""Code of the message that the kernel is to drop a file's pages. An echo waits for that, and so does the reply that
-grants a lock or makes a name. Any other reply could be the one to a READ that has such a page locked."""
-FORGET_WANTED: Final = NO_XATTRS + 9
-"""Code of the message that home waits for the FORGET of a node, which must therefore not be delayed."""
 _NUMBER: Final = struct.Struct("=Q")
 _WATCH_FD, _IS_UNSETTLED, _IS_RESTING, _IS_READING = range(4)
 
 
 def stale_pages(node_id: int) -> bytes:
     """Build a STALE_PAGES message. The proxy of an older release ignores it."""
-    return notification(STALE_PAGES, _NUMBER.pack(node_id))
+    return notification(Extension.STALE_PAGES, _NUMBER.pack(node_id))
 
 
 def forget_wanted(node_id: int) -> bytes:
     """Build a FORGET_WANTED message. The proxy of an older release ignores it."""
-    return notification(FORGET_WANTED, _NUMBER.pack(node_id))
+    return notification(Extension.FORGET_WANTED, _NUMBER.pack(node_id))
 
 
 def number_in(message: bytes | memoryview) -> int:
@@ -158,7 +151,7 @@ class InvalidationOrder(Order):
         if question == self._last_echo:
             return b""  # already handled, before the shim's wake-up arrived
         self._has_invalidations, self._last_echo = False, question
-        return notification(ECHO, _NUMBER.pack(question))
+        return notification(Extension.ECHO, _NUMBER.pack(question))
 
     def echoed(self, question: int) -> None:
         """Complete a flush whose echo has returned from the proxy."""

@@ -10,12 +10,9 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_structs import FLUSH_IN, HEADER, RELEASE_IN, WRITE_IN
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES
 
-LOCAL_CLOSE: Final = NO_XATTRS << 7
-"""Code of the message that closing a file at home reports no error. The proxy consumes it."""
 LOCKED_NODES_MAX: Final = 1 << 16
 """Once locks have been requested on this many files, every file counts as locked."""
 

@@ -10,19 +10,8 @@ import errno
 import struct
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification
 
-NO_OPENS: Final = NO_XATTRS + 1
-"""Code of the message that this is the connection of a compiler jail."""
-CONTENTS: Final = NO_XATTRS + 2
-"""Code of the message with a file's contents or a link's target, before the reply to its first lookup."""
-DROP_PAGES: Final = NO_XATTRS + 3
-"""Code of the message that the kernel must drop a file's pages before it gets any further attributes."""
-PUSHED_ENTRY: Final = NO_XATTRS + 4
-"""Code of the message with a name, a NUL, and the reply to a LOOKUP that the kernel has not sent."""
-PUSHED_ATTRIBUTES: Final = NO_XATTRS + 5
-"""Code of the message with the reply to a GETATTR of a directory that the kernel has not sent."""
 NEEDS_HOME: Final = errno.EREMOTE
 """The error for a GETATTR of a file that only home can open.  The thread is held, and its job is recalled."""
 HANDLE: Final = struct.Struct("=Q")

@@ -14,13 +14,11 @@ import os
 import struct
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, OPEN_IN, OPEN_OUT, RELEASE_IN
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, notification, reply, request
 
-OPEN_LEASE: Final = NO_XATTRS << 8
-"""Code of the message that grants an open lease, before the reply to the first open. The proxy consumes it."""
 _SERIAL_SHIFT: Final = 36
 _FIRST_SERIAL, _SERIAL_MAX = 1, (1 << 64 - _SERIAL_SHIFT) - 1
 _LEASE: Final = struct.Struct("=QQI")
@@ -44,7 +42,8 @@ def is_likely_locked(size: int) -> bool:
 
 def grant(node_id: int, handle: int, how: int) -> tuple[bytes, int]:
     """The lease message for a file that is open as `handle` with the reply flags `how`, and the handle to reply."""
-    return notification(OPEN_LEASE, _LEASE.pack(node_id, handle, how)), handle | _FIRST_SERIAL << _SERIAL_SHIFT
+    message = notification(Extension.OPEN_LEASE, _LEASE.pack(node_id, handle, how))
+    return message, handle | _FIRST_SERIAL << _SERIAL_SHIFT
 
 
 def leased_handle(handle: int) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
@@ -17,8 +17,6 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 
-PREFETCH: Final = NO_XATTRS << 1
-"""Code of the message that carries a prefetched reply. The proxy consumes it."""
 HELD_S: Final = 10.0
 """Lifetime of a prefetched reply: longer than the lookups of any restore, even on a fully loaded node."""
 TOUCHED_S: Final = 0.25
@@ -36,7 +34,7 @@ READDIR_POSITION: Final = struct.Struct("=QQ")
 
 
 def prefetch_message(node_id: int, name: bytes, error: int, answer: bytes, held_s: float) -> bytes:
-    return notification(PREFETCH, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
+    return notification(Extension.PREFETCH, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
 
 
 class PrefetchCache:

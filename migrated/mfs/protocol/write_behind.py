@@ -15,18 +15,12 @@ import os
 import struct
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import WRITE_CACHE
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
 from migrated.mfs.protocol.sequence import Counts
 
-CREDIT: Final = NO_XATTRS << 2
-"""Code of the message that grants write-behind credit for a file. The proxy consumes it."""
-DONE: Final = NO_XATTRS << 3
-"""Code of the message with the total of write-behind bytes that home has carried out."""
-LATE_WRITES: Final = NO_XATTRS << 10
-"""Code of the message that writes and closes may wait for the next request, within LATE_S and LATE_BYTES."""
 LATE_S, LATE_BYTES = 1.0, 256 << 10
 ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
@@ -51,7 +45,7 @@ _DONE: Final = struct.Struct("=Q")
 
 def done(size: int) -> bytes:
     """Build the message that `size` bytes have been written in total."""
-    return notification(DONE, _DONE.pack(size))
+    return notification(Extension.DONE, _DONE.pack(size))
 
 
 class WriteBehind:

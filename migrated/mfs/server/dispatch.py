@@ -15,6 +15,7 @@ from migrated.linux.buffers import buffer
 from migrated.linux.kernel_features import FuseFeature, is_switched_off
 from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.conditional_reads import UNCHANGED, is_unchanged
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
@@ -50,12 +51,10 @@ from migrated.mfs.protocol.fuse_wire import (
     notification,
     reply,
 )
-from migrated.mfs.protocol.local_close import LOCAL_CLOSE
-from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.open_leases import is_open_report
 from migrated.mfs.protocol.programs_32_bit import Program32Bit
 from migrated.mfs.protocol.root_mark import is_roots
-from migrated.mfs.protocol.write_behind import LATE_WRITES, done
+from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
@@ -379,14 +378,14 @@ class ServedConnection:
         if options.is_standing:
             if not offered_extensions(body) & KNOWS_STANDING:
                 raise OSError(errno.EPROTO, "the host's proxy cannot serve a standing connection")
-            self.session.after_reply += notification(LATE_WRITES)
+            self.session.after_reply += notification(Extension.LATE_WRITES)
         if self.session.standing_opens is not None and self._undo is not None:
             self.session.standing_opens.may_lease = bool(offered_extensions(body) & REPORTS_OPENS)
         if options.mode is ServerMode.COMPILER and offered_extensions(body) & KNOWS_NO_OPENS:
             self._compilers = CompilerOperations(self.session, self._undo, _OPERATIONS)
             self._operations = self._compilers.operations
             flags &= ~_NEEDING_OPENS
-            self.session.after_reply += notification(NO_OPENS)
+            self.session.after_reply += notification(Extension.NO_OPENS)
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)
@@ -394,7 +393,7 @@ class ServedConnection:
         agreement = agree(offer, InitChoice(flags, max_write=options.max_write, max_readahead=_READAHEAD_BYTES))
         self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
         if options.writes_behind and not self.session.close_reports_errors:
-            self.session.after_reply += notification(LOCAL_CLOSE)
+            self.session.after_reply += notification(Extension.LOCAL_CLOSE)
         if options.foretold:
             prefetch_paths(self.session, options.foretold)
         return agreement.body

@@ -8,9 +8,9 @@ from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReaso
 from migrated.mfs.client.proxy_modes import StandingMode
 from migrated.mfs.protocol import content_digests, dir_leases, empty_xattrs, fuse_wire, open_leases, write_behind
 from migrated.mfs.protocol import fuse_structs as structs
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode
-from migrated.mfs.protocol.invalidation_order import ECHO, echo_of
-from migrated.mfs.protocol.local_close import LOCAL_CLOSE
+from migrated.mfs.protocol.invalidation_order import echo_of
 from migrated.mfs.protocol.prefetched_replies import prefetch_message
 from migrated.mfs.protocol.request_order import RequestOrder
 from tests.fuzz.byte_stream import ByteStream
@@ -38,31 +38,31 @@ _REQUESTS = [
     )
 ]
 """The kernel makes these after each part of the input."""
-_CREDIT = fuse_wire.notification(write_behind.CREDIT, write_behind.CREDIT_BODY.pack(_HANDLE, 4096))
-_STANDING = fuse_wire.notification(write_behind.LATE_WRITES)
+_CREDIT = fuse_wire.notification(Extension.CREDIT, write_behind.CREDIT_BODY.pack(_HANDLE, 4096))
+_STANDING = fuse_wire.notification(Extension.LATE_WRITES)
 SEEDS = [
     dir_leases.lease_message(_DIRECTORY, (0, 0), 60.0, [b"file"], {b"file": _ENTRY})
     + dir_leases.amendment(_DIRECTORY, b"other")
     + dir_leases.absence(_DIRECTORY, b"other"),
-    empty_xattrs.lacks(_FILE, 15, 60.0) + fuse_wire.notification(LOCAL_CLOSE),
+    empty_xattrs.lacks(_FILE, 15, 60.0) + fuse_wire.notification(Extension.LOCAL_CLOSE),
     _STANDING + open_leases.grant(_FILE, _HANDLE, 0)[0] + SEPARATOR + fuse_wire.invalidate_pages(_FILE),
     prefetch_message(_DIRECTORY, b"file", errno.ENOENT, b"", 60.0) + prefetch_message(_FILE, b"", 0, _ENTRY, 60.0),
     _CREDIT + SEPARATOR + write_behind.done(1) + fuse_wire.reply(10),
     _STANDING + SEPARATOR + _CREDIT + fuse_wire.reply(len(_REQUESTS), _ENTRY + structs.OPEN_OUT.pack(_HANDLE, 0, 0)),
-    fuse_wire.invalidate_name(_DIRECTORY, b"file") + fuse_wire.notification(ECHO, bytes(8)),
+    fuse_wire.invalidate_name(_DIRECTORY, b"file") + fuse_wire.notification(Extension.ECHO, bytes(8)),
     content_digests.content_message(_FILE, 1, bytes(32), b"/usr/bin/file") + fuse_wire.invalidate_attributes(_FILE),
 ]
 
 
 def _write_slowly(message: memoryview) -> None:
-    if structs.REPLY_HEADER.unpack(message)[1:] == (ECHO, 0):
+    if structs.REPLY_HEADER.unpack(message)[1:] == (Extension.ECHO, 0):
         echo_of(bytes(message))
 
 
 def run(data: bytes) -> bool:
     content_digests.parse_content_message(memoryview(data))
     stream, order, kernel = ByteStream(), RequestOrder(), os.open(os.devnull, os.O_WRONLY)
-    connection = ProxyConnection(kernel, stream, order, _write_slowly, modes={write_behind.LATE_WRITES: StandingMode()})
+    connection = ProxyConnection(kernel, stream, order, _write_slowly, modes={Extension.LATE_WRITES: StandingMode()})
     try:
         for part in filter(None, data.split(SEPARATOR)):
             stream.unread = part

@@ -18,8 +18,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from migrated.core.fuse_root import INNER_ROOT
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
-from migrated.mfs.protocol.no_opens import CONTENTS, about_node
+from migrated.mfs.protocol.no_opens import about_node
 from migrated.mfs.protocol.prefetched_replies import (
     ATTRIBUTES,
     END_OF_DIRECTORY,
@@ -97,6 +98,6 @@ def prefetch_target(session: ServerSession, link: Inode) -> None:
     with contextlib.suppress(OSError):  # the kernel's own request will get the error
         target = session.read_link(link.id)
         if session.has_no_opens:
-            session.ahead += about_node(CONTENTS, link.id, target)
+            session.ahead += about_node(Extension.CONTENTS, link.id, target)
         else:
             session.ahead += prefetch_message(link.id, LINK_TARGET, 0, target, TOUCHED_S)

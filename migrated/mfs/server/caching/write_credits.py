@@ -6,9 +6,10 @@ import os
 from typing import Final
 
 from migrated.linux.disks.file_systems import ROOM_BYTES, file_system_of, room_bytes
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_wire import notification
 from migrated.mfs.protocol.inode import Key
-from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, CREDIT_LIFETIME_S
+from migrated.mfs.protocol.write_behind import CREDIT_BODY, CREDIT_LIFETIME_S
 from migrated.mfs.server.open_file import ServedFile
 
 CREDIT_BYTES: Final = 16 << 20
@@ -27,7 +28,7 @@ class Credits:
         Each write must then invalidate the attributes of that other inode before it returns.
         """
         handles = self._inherited.pop(key, ())
-        return b"".join(notification(CREDIT, CREDIT_BODY.pack(handle, 0)) for handle in handles)
+        return b"".join(notification(Extension.CREDIT, CREDIT_BODY.pack(handle, 0)) for handle in handles)
 
     def closed(self, handle: int, file: ServedFile) -> None:
         """Forget an open file."""
@@ -46,4 +47,4 @@ class Credits:
             self._disks[disk] = now, is_roomy
         if file.node.is_inherited:
             self._inherited.setdefault(file.node.key, set()).add(handle)
-        return notification(CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if is_roomy else b""
+        return notification(Extension.CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if is_roomy else b""

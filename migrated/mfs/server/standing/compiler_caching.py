@@ -19,12 +19,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from migrated.linux.disks.file_systems import file_system_of
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import Header
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
-from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, about_node
+from migrated.mfs.protocol.no_opens import about_node
 from migrated.mfs.server.ops_files import PUSH_MAX_BYTES
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.standing.compiler_handles import ALL_JOBS, CompilerHandles
@@ -169,7 +170,7 @@ class CompilerCaching:
         if node.pages[0] == version and (is_stable or not is_open):
             return True
         if not is_new:
-            self._session.ahead += about_node(DROP_PAGES, node.id)
+            self._session.ahead += about_node(Extension.DROP_PAGES, node.id)
         node.pages = version, 0.0
         if is_stable and node.kind == stat.S_IFREG:
             self._count_if_read_unseen(node, status)
@@ -205,7 +206,7 @@ class CompilerCaching:
             with contextlib.suppress(OSError):  # the kernel will read it
                 if len(contents := self._read_unnoticed(fd, node, status)) == status.st_size:
                     node.origin = FileOrigin.of(fd)
-                    session.ahead += about_node(CONTENTS, node.id, contents)
+                    session.ahead += about_node(Extension.CONTENTS, node.id, contents)
                     self.on_contents(node, contents)
 
     def _read_unnoticed(self, fd: int, node: Inode, status: os.stat_result) -> bytes:

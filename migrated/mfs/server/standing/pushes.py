@@ -21,11 +21,12 @@ from collections import deque
 from itertools import filterfalse
 from typing import Final
 
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, GETATTR_IN, Header
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import Inode, Key
-from migrated.mfs.protocol.no_opens import PUSHED_ATTRIBUTES, PUSHED_ENTRY, about_node
+from migrated.mfs.protocol.no_opens import about_node
 from migrated.mfs.server.session import FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_caching import CompilerCaching
 from migrated.mfs.server.standing.leases import StandingLeases
@@ -107,7 +108,8 @@ class Pushes:
         for directory in filterfalse(self._caching.has_pages, directories):
             with contextlib.suppress(OSError):  # it is gone
                 request = _header(Opcode.GETATTR, directory), memoryview(GETATTR_IN.pack(0, 0))
-                messages += self._framed(PUSHED_ATTRIBUTES, directory, self._describe(self._session, *request))
+                attributes = self._describe(self._session, *request)
+                messages += self._framed(Extension.PUSHED_ATTRIBUTES, directory, attributes)
         return messages
 
     def _read_journal(self) -> None:
@@ -150,7 +152,7 @@ class Pushes:
             session.nodes.forget(head.nodeid, 1)
             self._caching.forget(head.nodeid)
             return b""
-        return self._framed(PUSHED_ENTRY, directory.id, name + b"\0" + entry)
+        return self._framed(Extension.PUSHED_ENTRY, directory.id, name + b"\0" + entry)
 
     def _is_new_and_stable(self, directory: Inode, name: bytes) -> bool:
         """A lookup opens the file, which would cost a job that is writing it on another host its recovery point."""

@@ -11,11 +11,12 @@ from pathlib import Path
 import pytest
 
 from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import WRITE_IN
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WriteBehind, done
+from migrated.mfs.protocol.write_behind import ANSWERED, SMALL_BYTES, WriteBehind, done
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.session import ServerSession
 from migrated.wire.write_barrier import WriteBarrier
@@ -57,7 +58,7 @@ def write(offset: int, data: bytes, flags: int = 0, unique: int = 2) -> memoryvi
 
 def with_credit(order: Order, size: int = 1 << 20) -> WriteBehind:
     ahead = WriteBehind(order)
-    ahead.record(memoryview(notification(CREDIT, struct.pack("=QQ", HANDLE, size))), now=0.0)
+    ahead.record(memoryview(notification(Extension.CREDIT, struct.pack("=QQ", HANDLE, size))), now=0.0)
     return ahead
 
 
@@ -79,7 +80,7 @@ def test_what_home_must_answer() -> None:
 def test_credits_of_old_files_are_forgotten() -> None:
     ahead = WriteBehind(Order())
     for handle in range(1000):
-        ahead.record(memoryview(notification(CREDIT, struct.pack("=QQ", handle, 1 << 20))), now=handle / 10)
+        ahead.record(memoryview(notification(Extension.CREDIT, struct.pack("=QQ", handle, 1 << 20))), now=handle / 10)
     assert len(ahead._credits) < 10
 
 
