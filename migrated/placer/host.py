@@ -29,6 +29,7 @@ from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import before_leaving_home, recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
@@ -40,7 +41,7 @@ from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import CompilerOrder, StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.failed_writes import FailedWrites
-from migrated.mfs.server.undo.fence import SLOTS, FileFence
+from migrated.mfs.server.undo.fence import FileFence
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.lock_router import LockRouter
 from migrated.placer.mount_watch import MountWatch
@@ -223,8 +224,8 @@ class StandingHost:
 
     def new_session(self, pid: int) -> HostSession:
         """The session of a new job, whose root is `pid`.  The caller must call `end_session`."""
-        number, reservation = next(one for one in self._numbers if one % SLOTS not in self._jobs), self._reservation
-        self._jobs.add(number % SLOTS)
+        number, reservation = next(one for one in self._numbers if one % JOB_SLOTS not in self._jobs), self._reservation
+        self._jobs.add(number % JOB_SLOTS)
         session = HostSession(
             node=self.node,
             link=self._links.open(number),
@@ -254,7 +255,7 @@ class StandingHost:
         self.undo.end(session.job)
         if self.for_compilers:  # its host may never close them
             session.release_files(wait=False)
-        self._jobs.remove(session.job % SLOTS)
+        self._jobs.remove(session.job % JOB_SLOTS)
         self._used_at = now()
         if not self._jobs:
             self._order.rest()

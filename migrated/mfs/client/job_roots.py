@@ -8,21 +8,18 @@ from __future__ import annotations
 import contextlib
 import mmap
 import os
-from typing import Final
 
 from migrated.linux.procfs import status_field
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.protocol.root_mark import mark_as_roots
 from migrated.probe.status import ProcessVanished, descendants
-
-_SLOTS: Final = 4096
-"""Home gives no two running jobs the same slot."""
 
 
 class JobRoots:
     """A table in shared memory.  The shim creates it before it forks the proxy.  A moved job has the number 0."""
 
     def __init__(self) -> None:
-        self._pids = memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("q")
+        self._pids = memoryview(mmap.mmap(-1, 8 * JOB_SLOTS)).cast("q")
         self._threads: dict[int, dict[str, int]] = {}
         """By slot, the root's threads: for each name in its task directory, the ID that requests have."""
         self._answers: dict[int, tuple[int, int, bool]] = {}
@@ -30,11 +27,11 @@ class JobRoots:
 
     def add(self, pid: int, job: int = 0) -> None:
         """In the shim, before the job runs: `pid` is its root on this node."""
-        self._pids[job % _SLOTS] = pid
+        self._pids[job % JOB_SLOTS] = pid
 
     def mark(self, request: memoryview, thread: int, job: int = 0) -> None:
         """In the proxy, before the request is answered.  `thread` has made it."""
-        if not (thread and (root := self._pids[slot := job % _SLOTS])):
+        if not (thread and (root := self._pids[slot := job % JOB_SLOTS])):
             return
         if (answer := self._answers.get(slot)) is None or answer[:2] != (root, thread):
             known = self._threads[slot] if answer is not None and answer[0] == root else {}
@@ -46,7 +43,7 @@ class JobRoots:
     def find_thread(self, thread: int, job: int = 0) -> int | None:
         """In the proxy: the ID on this node of a thread that has made a request; None if it is not below the root."""
         with contextlib.suppress(ProcessVanished):
-            for pid in [root, *descendants(root)] if (root := self._pids[job % _SLOTS]) else ():
+            for pid in [root, *descendants(root)] if (root := self._pids[job % JOB_SLOTS]) else ():
                 for name, known_as in _threads_of(pid, {}).items():
                     if known_as == thread:
                         return int(name)

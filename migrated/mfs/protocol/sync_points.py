@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-_SLOTS: Final = 4096
-"""Home gives no two running jobs the same slot."""
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
+
 _QUESTION: Final = struct.Struct("=QQ")
 _ANSWER: Final = struct.Struct("=Q")
 
@@ -38,7 +38,7 @@ class SyncPoints:
 
     def __init__(self) -> None:
         self._shims_end, self.proxys_end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-        self._scopes = mmap.mmap(-1, _SLOTS)
+        self._scopes = mmap.mmap(-1, JOB_SLOTS)
         self._jobs: dict[int, tuple[SyncScope, Synchronize]] = {}
 
     def close(self) -> None:
@@ -61,7 +61,7 @@ class SyncPoints:
     def pause(self, job: int, *, is_paused: bool) -> None:
         """In the shim: suspend the job's sync points, before the loop waits for a call or the death of its body."""
         if job in self._jobs:
-            self._scopes[job % _SLOTS] = SyncScope.NONE if is_paused else self._jobs[job][0]
+            self._scopes[job % JOB_SLOTS] = SyncScope.NONE if is_paused else self._jobs[job][0]
 
     def _take_questions(self) -> None:
         with contextlib.suppress(BlockingIOError):
@@ -76,7 +76,7 @@ class SyncPoints:
 
     def scope_of(self, job: int) -> int:
         """The job's SyncScope. This and the following methods run in the proxy."""
-        return self._scopes[job % _SLOTS]
+        return self._scopes[job % JOB_SLOTS]
 
     def ask(self, unique: int, job: int) -> bool:
         """Have the shim synchronize the job, for the FUSE request `unique`. False if the shim hangs or has ended."""

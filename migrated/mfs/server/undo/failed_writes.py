@@ -10,15 +10,16 @@ from __future__ import annotations
 import mmap
 from collections.abc import Callable
 
-from migrated.mfs.server.undo.fence import SLOTS, UNKNOWN_JOB
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
+from migrated.mfs.server.undo.fence import UNKNOWN_JOB
 
 
 class FailedWrites:
     """A table in shared memory.  Create it before forking the server, which is its only writer."""
 
     def __init__(self) -> None:
-        words = memoryview(mmap.mmap(-1, 8 * (SLOTS + 2))).cast("q")
-        self._jobs, self._error, self._unknown = words[:SLOTS], words[SLOTS : SLOTS + 1], words[SLOTS + 1 :]
+        words = memoryview(mmap.mmap(-1, 8 * (JOB_SLOTS + 2))).cast("q")
+        self._jobs, self._error, self._unknown = words[:JOB_SLOTS], words[-2:-1], words[-1:]
 
     def add(self, job: int, error: int) -> None:
         """In the server: a write of this job has failed with the errno `error`."""
@@ -26,7 +27,7 @@ class FailedWrites:
         if job == UNKNOWN_JOB:
             self._unknown[0] += 1
         else:
-            self._jobs[job % SLOTS] = max(job, self._jobs[job % SLOTS])
+            self._jobs[job % JOB_SLOTS] = max(job, self._jobs[job % JOB_SLOTS])
 
     def of(self, job: int) -> Callable[[], int]:
         """In the shim, before the job runs: a function that returns 0, or the last errno once the job has lost a write.
@@ -34,4 +35,4 @@ class FailedWrites:
         A write of no known job counts for all that run.
         """
         before = self._unknown[0]
-        return lambda: self._error[0] if self._jobs[job % SLOTS] == job or self._unknown[0] != before else 0
+        return lambda: self._error[0] if self._jobs[job % JOB_SLOTS] == job or self._unknown[0] != before else 0

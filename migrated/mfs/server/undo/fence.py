@@ -16,10 +16,9 @@ from typing import Final
 from migrated.linux.poll import readable
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, Header
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.server.session import ServerSession
 
-SLOTS: Final = 4096
-"""A job is a positive number, and needs the slot `job % SLOTS` to itself.  Later jobs have higher numbers."""
 SOLE_JOB: Final = 1
 """The job of a server that is not a standing one."""
 UNKNOWN_JOB: Final = 0
@@ -28,28 +27,32 @@ FENCED: Final = frozenset({Opcode.OPEN, Opcode.OPENDIR, Opcode.SETLK, Opcode.SET
 
 
 class FileFence:
-    """A table in shared memory.  Create it before forking the server.  Each word has one writer."""
+    """A table in shared memory.  Create it before forking the server.  Each word has one writer.
+
+    A job is a positive number, and later jobs have higher numbers.
+    """
 
     def __init__(self) -> None:
-        words = memoryview(mmap.mmap(-1, 8 * 3 * SLOTS)).cast("q")
-        self._deputies, self._by_shim, self._by_server = words[:SLOTS], words[SLOTS : 2 * SLOTS], words[2 * SLOTS :]
+        words = memoryview(mmap.mmap(-1, 8 * 3 * JOB_SLOTS)).cast("q")
+        self._deputies = words[:JOB_SLOTS]
+        self._by_shim, self._by_server = words[JOB_SLOTS : 2 * JOB_SLOTS], words[2 * JOB_SLOTS :]
         self._has_cut = False
 
     def add(self, job: int, pid: int) -> None:
         """In the shim, before the job runs: `pid` is its root at home."""
-        self._deputies[job % SLOTS] = pid
+        self._deputies[job % JOB_SLOTS] = pid
 
     def close(self, job: int) -> None:
         """In the shim: refuse all further changes of the job.  Idempotent."""
-        self._by_shim[job % SLOTS] = max(job, self._by_shim[job % SLOTS])
+        self._by_shim[job % JOB_SLOTS] = max(job, self._by_shim[job % JOB_SLOTS])
 
     def cut(self, job: int) -> None:
         """The same in the server.  The body may still run, so a change by no known job could be its."""
-        self._by_server[job % SLOTS], self._has_cut = job, True
+        self._by_server[job % JOB_SLOTS], self._has_cut = job, True
 
     def is_closed(self, job: int) -> bool:
         """Whether either side has closed it for this job."""
-        slot = job % SLOTS
+        slot = job % JOB_SLOTS
         return job <= self._by_shim[slot] or job <= self._by_server[slot]
 
     def admits(self, job: int, *, changes: bool, is_roots: bool = False) -> bool:
@@ -58,7 +61,7 @@ class FileFence:
             return not (changes and self._has_cut)
         if self.is_closed(job):
             return False
-        if is_roots and (pid := self._deputies[job % SLOTS]) and _has_ended(pid):
+        if is_roots and (pid := self._deputies[job % JOB_SLOTS]) and _has_ended(pid):
             self.cut(job)  # for its descendants too: they would go on from a change that has not been made
             return False
         return True

@@ -10,7 +10,7 @@ from typing import Final
 
 from migrated.core.reasons.undoing import NotUndone
 from migrated.mfs.protocol.inode import Key
-from migrated.mfs.server.undo.fence import SLOTS
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
 
 _REASONS: Final = tuple(NotUndone)
 _EMPTY, _HAS_CHANGES, _INEXACT, _FIRST_REASON = range(4)
@@ -21,31 +21,31 @@ class UndoJobTable:
     """Create it before the fork."""
 
     def __init__(self) -> None:
-        words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 2))).cast("q")
-        self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-2], words[-2:-1]
+        words = memoryview(mmap.mmap(-1, 8 * (2 * JOB_SLOTS + 2))).cast("q")
+        self._jobs, self._states, self._ends = words[:JOB_SLOTS], words[JOB_SLOTS:-2], words[-2:-1]
         self._used_slots = words[-1:]
-        self._diagnostics = memoryview(mmap.mmap(-1, 8 * 2 * SLOTS)).cast("Q")
+        self._diagnostics = memoryview(mmap.mmap(-1, 8 * 2 * JOB_SLOTS)).cast("Q")
 
     def begin(self, job: int, diagnostics: Key | None = None) -> None:
         """In the shim: have the job's changes logged.  `diagnostics`: the standard error of a compiler."""
-        at = 2 * (job % SLOTS)
+        at = 2 * (job % JOB_SLOTS)
         self._diagnostics[at], self._diagnostics[at + 1] = diagnostics or (0, 0)
-        self._used_slots[0] = max(self._used_slots[0], job % SLOTS + 1)
-        self._jobs[job % SLOTS] = job
+        self._used_slots[0] = max(self._used_slots[0], job % JOB_SLOTS + 1)
+        self._jobs[job % JOB_SLOTS] = job
 
     def end(self, job: int) -> None:
         """In the shim: have its log dropped.  Idempotent."""
         if self.has(job):
-            self._jobs[job % SLOTS] = 0
+            self._jobs[job % JOB_SLOTS] = 0
             self._ends[0] += 1
 
     def has(self, job: int) -> bool:
         """Whether the job has begun and not ended."""
-        return self._jobs[job % SLOTS] == job
+        return self._jobs[job % JOB_SLOTS] == job
 
     def diagnostics(self, job: int) -> Key | None:
         """What `begin` was given."""
-        at = 2 * (job % SLOTS)
+        at = 2 * (job % JOB_SLOTS)
         return (self._diagnostics[at], self._diagnostics[at + 1]) if self._diagnostics[at + 1] else None
 
     def jobs(self) -> list[int]:
@@ -90,9 +90,9 @@ class UndoJobTable:
             self._set(job, _FIRST_REASON + _REASONS.index(why))
 
     def _state(self, job: int) -> int:
-        owner, state = divmod(self._states[job % SLOTS], 1 << _STATE_BITS)
+        owner, state = divmod(self._states[job % JOB_SLOTS], 1 << _STATE_BITS)
         return state if owner == job else _EMPTY
 
     def _set(self, job: int, state: int) -> None:
         if self.has(job):  # otherwise the slot may be another job's
-            self._states[job % SLOTS] = job << _STATE_BITS | state
+            self._states[job % JOB_SLOTS] = job << _STATE_BITS | state

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from migrated.mfs.client.job_roots import JobRoots
+from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.protocol.root_mark import is_roots
-from migrated.mfs.server.undo.fence import SLOTS, SOLE_JOB, UNKNOWN_JOB, FileFence
+from migrated.mfs.server.undo.fence import SOLE_JOB, UNKNOWN_JOB, FileFence
 from tests.support.mfs_lab import AWAY, HOME, in_lab, mounted
 
 THREADS = """
@@ -52,7 +53,7 @@ def test_a_change_by_a_root_whose_deputy_has_ended_closes_the_fence_for_its_chil
     assert not fence.admits(7, changes=True)
     assert not fence.admits(UNKNOWN_JOB, changes=True)
     assert fence.admits(8, changes=True)
-    assert fence.admits(7 + SLOTS, changes=True)
+    assert fence.admits(7 + JOB_SLOTS, changes=True)
 
 
 @pytest.mark.root
