@@ -26,6 +26,8 @@ from omprotocol.known_programs import UNKNOWN, ProgramProfile, profile_of
 from omprotocol.paths import Paths
 
 _LINE_BYTES = 256
+_OPEN_FLAGS_AT: Final = {2: 1, 257: 2, 304: 2}
+"""For open, openat and open_by_handle_at: the index of the argument that has the flags."""
 _LIMITS = (
     "Max cpu time",
     "Max file size",
@@ -126,6 +128,11 @@ class SyscallState(NamedTuple):
     def arguments(self) -> list[int]:
         """The six arguments of the call; none outside a call."""
         return [int(word, 16) for word in self.registers[:-2]]
+
+    @property
+    def open_flags(self) -> int | None:
+        """The flags with which the call opens a file; None for any other call, and for openat2."""
+        return self.arguments[_OPEN_FLAGS_AT[self.number]] if self.number in _OPEN_FLAGS_AT else None
 
     @property
     def stack_pointer(self) -> int:

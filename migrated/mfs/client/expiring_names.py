@@ -21,8 +21,6 @@ from migrated.probe.status import read_syscall
 
 _WITHOUT_LOCK: Final = frozenset({4, 5, 6, 21, 59, 80, 89, 262, 267, 269, 322, 332, 439})
 """The calls that only walk a path: stat, access, readlink and execve in all their forms, and chdir."""
-_OPEN_FLAGS_AT: Final = {2: 1, 257: 2}
-"""For open and openat, which lock the directory only to create a file: the index of their flags."""
 
 
 class ExpiringNames:
@@ -58,6 +56,6 @@ class ExpiringNames:
             call = read_syscall(tid)
         except OSError:  # it has been killed
             return True
-        if call.number in _OPEN_FLAGS_AT:
-            return bool(call.arguments[_OPEN_FLAGS_AT[call.number]] & os.O_CREAT)
+        if (flags := call.open_flags) is not None:  # an open locks the directory only to create a file
+            return bool(flags & os.O_CREAT)
         return not call.is_running and call.number not in _WITHOUT_LOCK

@@ -14,8 +14,6 @@ from migrated.probe.file_users import descends_from
 from migrated.probe.maps import read_status
 from migrated.probe.status import foreign_tracer, read_syscall
 
-_FLAGS_AT: Final = {2: 1, 257: 2, 304: 2}
-"""open, openat, open_by_handle_at -> the argument that has the flags."""
 _EXECS: Final = (59, 322)
 _ASLEEP_WITHIN_S, _PAUSE_S = 1.0, 0.0005
 """The event can preempt the opener, which may then wait for several periods of a CPU quota."""
@@ -56,8 +54,8 @@ def opens_for_reading(tid: int) -> bool:
     with contextlib.suppress(OSError):
         while time.monotonic() < deadline:
             if not (call := read_syscall(tid)).is_running:
-                if (at := _FLAGS_AT.get(call.number)) is None:
+                if (flags := call.open_flags) is None:
                     return call.number in _EXECS
-                return not call.arguments[at] & (os.O_ACCMODE | os.O_TRUNC)
+                return not flags & (os.O_ACCMODE | os.O_TRUNC)
             time.sleep(_PAUSE_S)
     return False
