@@ -1,6 +1,10 @@
 """The socket options that a move carries.  The list is closed: any other causes a refusal or a recall.  Pure.
 
-Numbers are from asm-generic/socket.h, and from in.h, in6.h, tcp.h and udp.h in include/uapi/linux/.
+Names and numbers are from asm-generic/socket.h, and from in.h, in6.h, tcp.h and udp.h in include/uapi/linux/.  The
+names lack the prefix of their level, such as TCP_.
+
+`set_options` silently skips an option that its release does not list.  So a new option needs a new REVISION, and a
+socket that has it must not move to an older peer.
 
 CRIU sets IPV6_V6ONLY on every connected socket that it restores, so reading that option causes a recall too.
 """
@@ -12,22 +16,67 @@ from typing import Final
 IP, SOCKET, TCP, UDP, IPV6 = 0, 1, 6, 17, 41
 """The levels."""
 
-OF_IP: Final = (1, 2, 8, 11, 10, 12, 13, 15, 24)
-"""IP_TOS, TTL, PKTINFO, RECVERR, MTU_DISCOVER, RECVTTL, RECVTOS, FREEBIND, BIND_ADDRESS_NO_PORT."""
-OF_IPV6: Final = (67, 16, 49, 25, 23, 51, 66, 26)
-"""IPV6_TCLASS, UNICAST_HOPS, RECVPKTINFO, RECVERR, MTU_DISCOVER, RECVHOPLIMIT, RECVTCLASS, V6ONLY."""
-OF_TCP: Final = (6, 4, 5, 18, 1, 3, 25, 13)
-"""TCP_KEEPCNT, KEEPIDLE, KEEPINTVL, USER_TIMEOUT, NODELAY, CORK, NOTSENT_LOWAT, CONGESTION."""
-MULTICAST: Final = {IP: (33, 34), IPV6: (18, 19)}
-"""For UDP: IP_MULTICAST_TTL and LOOP; IPV6_MULTICAST_HOPS and LOOP."""
-OF_SOCKET: Final = (6, 9, 13, 10, 12, 20, 21, 2, 29, 35, 7, 8, 18)
-"""For unix sockets too: SO_BROADCAST, KEEPALIVE, LINGER, OOBINLINE, PRIORITY, RCVTIMEO, SNDTIMEO, REUSEADDR, TIMESTAMP,
-TIMESTAMPNS, SNDBUF, RCVBUF, RCVLOWAT."""
+OF_IP: Final = {
+    "TOS": 1,
+    "TTL": 2,
+    "PKTINFO": 8,
+    "RECVERR": 11,
+    "MTU_DISCOVER": 10,
+    "RECVTTL": 12,
+    "RECVTOS": 13,
+    "FREEBIND": 15,
+    "BIND_ADDRESS_NO_PORT": 24,
+}
+OF_IPV6: Final = {
+    "TCLASS": 67,
+    "UNICAST_HOPS": 16,
+    "RECVPKTINFO": 49,
+    "RECVERR": 25,
+    "MTU_DISCOVER": 23,
+    "RECVHOPLIMIT": 51,
+    "RECVTCLASS": 66,
+    "V6ONLY": 26,
+}
+OF_TCP: Final = {
+    "KEEPCNT": 6,
+    "KEEPIDLE": 4,
+    "KEEPINTVL": 5,
+    "USER_TIMEOUT": 18,
+    "NODELAY": 1,
+    "CORK": 3,
+    "NOTSENT_LOWAT": 25,
+    "CONGESTION": 13,
+}
+MULTICAST: Final = {IP: {"MULTICAST_TTL": 33, "MULTICAST_LOOP": 34}, IPV6: {"MULTICAST_HOPS": 18, "MULTICAST_LOOP": 19}}
+"""For UDP, by level."""
+OF_SOCKET: Final = {
+    "BROADCAST": 6,
+    "KEEPALIVE": 9,
+    "LINGER": 13,
+    "OOBINLINE": 10,
+    "PRIORITY": 12,
+    "RCVTIMEO": 20,
+    "SNDTIMEO": 21,
+    "REUSEADDR": 2,
+    "TIMESTAMP": 29,
+    "TIMESTAMPNS": 35,
+    "SNDBUF": 7,
+    "RCVBUF": 8,
+    "RCVLOWAT": 18,
+}
+"""For unix sockets too."""
+
+_TRANSIENT: Final = {"QUICKACK": 12}
+"""Of TCP.  It does not last, so there is nothing to carry."""
+_OF_ONE_FAMILY: Final = {"REUSEPORT": 15, "PASSCRED": 16}
+"""Of the socket level: the first is carried for internet sockets, and the second for unix sockets."""
+_OTHER_FORMS: Final = {"SNDBUFFORCE": 32, "RCVBUFFORCE": 33, "RCVTIMEO_NEW": 66, "SNDTIMEO_NEW": 67}
+"""Other ways to set the buffers and timeouts of OF_SOCKET."""
 
 SETTABLE: Final = {
-    IP: (*OF_IP, *MULTICAST[IP]),
-    IPV6: (*OF_IPV6, *MULTICAST[IPV6]),
-    TCP: (*OF_TCP, 12),  # TCP_QUICKACK, which does not last
-    SOCKET: (*OF_SOCKET, 15, 16, 32, 33, 66, 67),  # SO_REUSEPORT, PASSCRED; other ways to set buffers and timeouts
+    IP: tuple((OF_IP | MULTICAST[IP]).values()),
+    IPV6: tuple((OF_IPV6 | MULTICAST[IPV6]).values()),
+    TCP: tuple((OF_TCP | _TRANSIENT).values()),
+    SOCKET: tuple((OF_SOCKET | _OF_ONE_FAMILY | _OTHER_FORMS).values()),
 }
-"""The options that a guest may set on a host, by level."""
+"""The numbers of the options that a guest may set on a host, by level."""

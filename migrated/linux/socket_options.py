@@ -20,10 +20,11 @@ Option = tuple[int, int, bytes]
 RESET_AT_CLOSE: Option = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
 _Name = tuple[int, int]
 
-_PEEK_OFFSET, _LOCKED_BUFFERS = 42, 72
+_OF_UNIX = {"PASSCRED": socket.SO_PASSCRED, "PEEK_OFF": 42}
+_LOCKED_BUFFERS = 72
 _BUFFERS = {(socket.SOL_SOCKET, socket.SO_SNDBUF): (1, 32), (socket.SOL_SOCKET, socket.SO_RCVBUF): (2, 33)}
 """For each buffer size: its bit in SO_BUF_LOCK, and the option with which root can exceed this node's limit."""
-_OF_FAMILY: dict[int, dict[int, tuple[int, ...]]] = {
+_OF_FAMILY: dict[int, dict[int, dict[str, int]]] = {
     socket.AF_INET: {socket.IPPROTO_IP: OF_IP},
     socket.AF_INET6: {socket.IPPROTO_IP: OF_IP, socket.IPPROTO_IPV6: OF_IPV6},
 }
@@ -90,11 +91,12 @@ def _defaults(sock: socket.socket) -> dict[_Name, bytes]:
 @functools.cache
 def _read_defaults(family: int, kind: int) -> dict[_Name, bytes]:
     """The options of a new socket, in the order in which to set them: the type of service changes the priority."""
-    levels: list[tuple[int, tuple[int, ...]]] = [(socket.SOL_SOCKET, (socket.SO_PASSCRED, _PEEK_OFFSET))]
+    levels: list[tuple[int, dict[str, int]]] = [(socket.SOL_SOCKET, _OF_UNIX)]
     if family != socket.AF_UNIX:
         common = _OF_FAMILY[family]
         own = {socket.IPPROTO_TCP: OF_TCP} if kind == socket.SOCK_STREAM else {one: MULTICAST[one] for one in common}
-        levels = [*common.items(), *own.items(), (socket.SOL_SOCKET, (socket.SO_REUSEPORT,))]
-    names = [(level, number) for level, numbers in (*levels, (socket.SOL_SOCKET, OF_SOCKET)) for number in numbers]
+        levels = [*common.items(), *own.items(), (socket.SOL_SOCKET, {"REUSEPORT": socket.SO_REUSEPORT})]
+    levels.append((socket.SOL_SOCKET, OF_SOCKET))
+    names = [(level, number) for level, options in levels for number in options.values()]
     with socket.socket(family, kind) as new:
         return {name: new.getsockopt(*name, _VALUE_BYTES) for name in names}
