@@ -176,6 +176,7 @@ class Departures:
         core.ring.note(out.move, MoveOutcome("asking", f"asking node {node} for room"))
         process = out.process
         asked_bytes = process.asked_bytes if out.move.step == "load" else 0.0
+        cost = core.peers.costs.of(node)
         ask = LeaseAsk(
             core.node,
             out.ask_id,
@@ -185,7 +186,7 @@ class Departures:
             ),
             core.peers.load_of(node, core.gossip),
             out.move.step,
-            LEASE_S + 3 * (core.move_cost.seconds(process.rss_bytes) + core.move_cost.transfer_s(process.rss_bytes)),
+            LEASE_S + 3 * (cost.seconds(process.rss_bytes) + cost.transfer_s(process.rss_bytes)),
             process.home,
             tuple([release.ask_id for _, release in self._due_releases if release.node == node]),
         )

@@ -28,13 +28,13 @@ def drain(view: View, draw: Draw, trace: Trace | None = None) -> MoveTo | Stay:
                 trace.note("drain", reason, pid=process.pid)
             continue
         rated = [
-            (share(peer.load + process.demand, peer.speed, peer.cpus), draw.random(), peer.node)
+            (share(peer.load + process.demand, peer.speed, peer.cpus), peer.link.is_slow, draw.random(), peer.node)
             for peer in peers
             if not pair_reason(process, peer, view.nodes, limits, emergency=True)
         ]
         if rated:
             rated.sort()
-            targets = tuple(node for _, _, node in rated[: limits.tries])
+            targets = tuple(node for *_, node in rated[: limits.tries])
             return MoveTo(process.pid, targets, "this node is being emptied", "drain")
         if trace is not None:
             trace.note("drain", "no node can take it", pid=process.pid)

@@ -9,6 +9,7 @@ import msgspec
 from balancer.allowance import NO_USAGE, GuestUsage
 from balancer.decay import DecayChoice
 from balancer.leases import LeaseAsk
+from balancer.links import LinkProbe
 from balancer.settings import Settings
 from balancer.vector import Aged
 
@@ -120,6 +121,13 @@ class MembersChanged(msgspec.Struct, frozen=True):
     incompatible: dict[int, str] = {}
 
 
+class LinkProbed(msgspec.Struct, frozen=True, gc=False):
+    """The link to a peer has been measured.  `LinkBook.next_to_probe` says when that is due."""
+
+    node: int
+    probe: LinkProbe
+
+
 class LeaseAsked(msgspec.Struct, frozen=True, gc=False):
     """A peer requests a lease."""
 
@@ -212,6 +220,7 @@ BalancerEvent = (
     Tick
     | VectorReceived
     | MembersChanged
+    | LinkProbed
     | ProcessesEnded
     | LeaseAsked
     | LeaseAnswered

@@ -12,7 +12,7 @@ from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.decide import Decision, choose
 from balancer.facts import Choice, Hold, MoveTo, PeerFacts, ProcessFacts, Stay, View
 from balancer.memory import MB
-from balancer.prospect import ENDS_SOON, ends_soon
+from balancer.prospect import ENDS_SOON, ends_soon, too_far
 from balancer.reasons import NotMoved, Unfit
 from balancer.ring import MoveOutcome
 from balancer.speed import STANDARD_SPEED
@@ -106,7 +106,9 @@ def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:
     if not peers:
         return NotMoved.NO_LOADS() if node is None else NotMoved.NODE_SILENT(node=node)
     reasons = {
-        peer.node: peer_reason(peer, view.limits) or pair_reason(process, peer, view.nodes, view.limits)
+        peer.node: peer_reason(peer, view.limits)
+        or pair_reason(process, peer, view.nodes, view.limits)
+        or too_far(process, peer)
         for peer in peers
     }
     if not all(reasons.values()):
@@ -146,6 +148,8 @@ def _peer_line(peer: PeerFacts) -> str:
         return f"Node {peer.node}: distrusted: it {peer.distrust}; heard {peer.age_s:.1f} s ago."
     refusal = peer.refuses or peer.incompatible
     note = f"; distrusted: {peer.distrust}" if peer.distrust else f"; {refusal}" if refusal else ""
+    if peer.link.is_slow:
+        note += f"; its link is slow ({peer.link})"
     return (
         f"Node {peer.node}: {_load(peer.load, peer.cpus, peer.speed)}, "
         f"{peer.mem_free / MB:.0f} MB free, heard {peer.age_s:.1f} s ago{note}."

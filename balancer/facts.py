@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from balancer.decay import SLOW
+from balancer.links import CALL_S, HOME_BYTES_PER_S, LAN, LinkSpeed
 from balancer.migration_cost import MoveCost
 from balancer.topology import ALL_FAST, Topology
 
@@ -51,6 +52,8 @@ class PeerFacts(msgspec.Struct, frozen=True, gc=False):
     starts_programs: bool | None = None  # it accepts programs that are placed at exec; None = unknown
     limits_cpus: bool = False  # see `LoadFields`
     topology: Topology = ALL_FAST
+    link: LinkSpeed = LAN
+    move_cost: MoveCost | None = None  # of a move to it; None = that of the view
 
 
 def speed_at(node: OwnFacts | PeerFacts, load: float) -> float:
@@ -85,7 +88,7 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     soon_bytes: float = 0.0  # expected memory growth during a move
     remaining_s: float | None = None  # CPU time left to it, by earlier runs of its program; None without any
     is_sure: bool = False  # those runs are good evidence even for a process that has only just started
-    program_loss: float = 0.0  # seconds that its program loses away per second of CPU time
+    program_loss: float = 0.0  # seconds that its program loses per second of CPU time, away over a LAN
     avoided: frozenset[int] = frozenset()  # see ProcessSample, also for the next three
     also_allowed: frozenset[int] = frozenset()
     asked_cpus: int = 0
@@ -116,8 +119,8 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     large_cluster: int = 16
     least_life_s: float = 1.0  # lower bound of a process's expected remaining CPU time
     horizon_s: float = 0.0  # lower bound of how long an imbalance is expected to last
-    rtt_s: float = 0.0005
-    home_bytes_per_s: float = 80e6
+    rtt_s: float = CALL_S  # on a LAN, as is the next; a slower link adds to both
+    home_bytes_per_s: float = HOME_BYTES_PER_S
     hold_s: float = 30.0
     hold_when_short: bool = True
     overcommit: bool = False  # nodes have swap: a node short of memory may send to one that will be short too
@@ -135,11 +138,15 @@ class View(msgspec.Struct, frozen=True, gc=False):
     own: OwnFacts
     peers: tuple[PeerFacts, ...]
     processes: tuple[ProcessFacts, ...]
-    move_cost: MoveCost
+    move_cost: MoveCost  # over a fast link
     policy: str
     nodes: int  # in the cluster, this one included
     limits: Limits = DEFAULT_LIMITS
     peak_load: float = 1.0  # largest load seen so far anywhere
+
+    def link_to(self, node: int) -> LinkSpeed:
+        """The link to a node; that of a LAN if the node is not in view."""
+        return next((peer.link for peer in self.peers if peer.node == node), LAN)
 
 
 class MoveTo(msgspec.Struct, frozen=True):

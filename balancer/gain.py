@@ -9,6 +9,7 @@ from __future__ import annotations
 from balancer.cost import node_cost
 from balancer.decay import CPUJOB, IOJOB
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts, speed_at
+from balancer.links import LAN, LinkSpeed
 
 
 def lasting_s(process: ProcessFacts, own: OwnFacts, limits: Limits) -> float:
@@ -36,19 +37,25 @@ def _cost(node: OwnFacts | PeerFacts, load: float, mem_used: float, nodes: int) 
     return node_cost(load, speed_at(node, load), node.cpus, mem_used, node.mem_total, nodes)
 
 
-def io_loss_s(calls: float, size_bytes: float, limits: Limits) -> float:
+def io_loss_s(calls: float, size_bytes: float, limits: Limits, link: LinkSpeed = LAN) -> float:
     """The time that so many calls and bytes take when they are served at home."""
-    return max(calls * limits.rtt_s, size_bytes / limits.home_bytes_per_s)
+    calls_s = calls * (limits.rtt_s + link.added_call_s)
+    return max(calls_s, size_bytes / limits.home_bytes_per_s + size_bytes * link.added_s_per_byte)
 
 
-def away_loss(process: ProcessFacts, here: int, there: int, limits: Limits) -> float:
-    """Extra seconds per second spent on system calls served at home after the move; negative for a move home."""
+def away_loss(
+    process: ProcessFacts, here: int, there: int, limits: Limits, to_there: LinkSpeed = LAN, to_home: LinkSpeed = LAN
+) -> float:
+    """Extra seconds per second spent on system calls served at home after the move; negative for a move home.
+
+    The links are those from `here`.  A host does not know the link between two other nodes, and assumes the worse.
+    """
     if process.decay_class == CPUJOB:
         return 0.0
-    per_s = io_loss_s(process.io_calls_per_s, process.io_bytes_per_s, limits)
-    was_away = here != process.home
-    is_away = there != process.home
-    return per_s * (is_away - was_away)
+    traffic = process.io_calls_per_s, process.io_bytes_per_s, limits
+    before = io_loss_s(*traffic, to_home) if here != process.home else 0.0
+    after = max(before, io_loss_s(*traffic, to_there)) if there != process.home else 0.0
+    return after - before
 
 
 def cpu_weight(process: ProcessFacts) -> float:

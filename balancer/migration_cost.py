@@ -1,8 +1,11 @@
 """The cost of a move, learned from this node's past moves.
 
 The CPU time lost to a move is modelled as `fixed + bytes / bandwidth`, fitted by a regression in which old moves fade.
-Two assumed moves form the prior: 0.1 s fixed and 80 MB/s. The time for which memory is copied while the process still
-runs is no loss; it is kept apart, because it delays the gain. The model is immutable; an update returns a new one.
+Two assumed moves form the prior: 0.1 s fixed and 80 MB/s, plus what the link adds. The time for which memory is copied
+while the process still runs is no loss; it is kept apart, because it delays the gain. The model is immutable; an update
+returns a new one.
+
+A cost above the prior fades with time, because it may prevent the very moves that would correct it.
 
 A move counts as the CPU time of its home shim, or as the CPU time that the process lost while it stood still, if that
 is more.
@@ -10,13 +13,21 @@ is more.
 
 from __future__ import annotations
 
+import math
+
 import msgspec
+
+from balancer.links import LAN, LinkSpeed
 
 KEEP = 0.95  # weight of a past move after each new one: about the last 20 count
 PRIOR_FIXED_S = 0.1
 PRIOR_BYTES_PER_S = 80e6
 MOVING_S = 0.1
 """CPU time that a move itself takes, on either node, where it was not measured."""
+HALF_LIFE_S = 60.0
+"""Of the part of a learned cost that exceeds the prior."""
+_ROUND_TRIPS = 100
+"""Of a move, with the lookups of the files that the process maps."""
 _PRIOR_SIZES = (0.0, 64e6)
 _PRIOR_KEEP = 0.3  # weight of an assumed move after each real one
 _LEAST_PRIOR = 0.01  # weight of an assumed move once there are enough real ones
@@ -63,7 +74,39 @@ def lost_s(frozen_s: float, share: float, cpu_s: float | None = None) -> float:
     return max(min(frozen_s, MOVING_S) if cpu_s is None else cpu_s, frozen_s * min(1.0, share))
 
 
-def learn(model: MoveCost, size_bytes: float, frozen_s: float, transfer_s: float = 0.0, share: float = 1.0) -> MoveCost:
+def prior_of(link: LinkSpeed) -> MoveCost:
+    """What a move over this link is assumed to cost."""
+    return MoveCost(PRIOR_FIXED_S + _ROUND_TRIPS * link.added_call_s, 1 / PRIOR_BYTES_PER_S + link.added_s_per_byte)
+
+
+def faded(model: MoveCost, elapsed_s: float, link: LinkSpeed = LAN) -> MoveCost:
+    """Return the model as it is so much later: as if its moves had been closer to the prior, if they cost more."""
+    prior, keep = prior_of(link), math.exp2(-elapsed_s / HALF_LIFE_S)
+
+    def towards(assumed: float, learned: float) -> float:
+        return assumed + keep * (learned - assumed)
+
+    if model.sum_transfer_s > (assumed_s := prior.s_per_byte * model.sum_x):
+        model = msgspec.structs.replace(model, sum_transfer_s=towards(assumed_s, model.sum_transfer_s))
+    if model.sum_y <= (sum_y := prior.fixed_s * model.weight + prior.s_per_byte * model.sum_x):
+        return model
+    return msgspec.structs.replace(
+        model,
+        fixed_s=towards(prior.fixed_s, model.fixed_s),
+        s_per_byte=towards(prior.s_per_byte, model.s_per_byte),
+        sum_y=towards(sum_y, model.sum_y),
+        sum_xy=towards(prior.fixed_s * model.sum_x + prior.s_per_byte * model.sum_xx, model.sum_xy),
+    )
+
+
+def learn(
+    model: MoveCost,
+    size_bytes: float,
+    frozen_s: float,
+    transfer_s: float = 0.0,
+    share: float = 1.0,
+    link: LinkSpeed = LAN,
+) -> MoveCost:
     """Return the model updated with a move of `size_bytes` that cost `frozen_s` CPU seconds.
 
     The prior is a freeze time, and counts by the `share` of a CPU that the process had. Implausible values
@@ -79,7 +122,7 @@ def learn(model: MoveCost, size_bytes: float, frozen_s: float, transfer_s: float
     n, sx, sy, sxx, sxy = weight, sum_x, sum_y, sum_xx, sum_xy
     prior = max(_LEAST_PRIOR, _PRIOR_KEEP**model.moves)
     for x in _PRIOR_SIZES:
-        y = lost_s(PRIOR_FIXED_S + x / PRIOR_BYTES_PER_S, share)
+        y = lost_s(prior_of(link).seconds(x), share)
         n, sx, sy = n + prior, sx + prior * x, sy + prior * y
         sxx, sxy = sxx + prior * x * x, sxy + prior * x * y
     slope = max(0.0, (n * sxy - sx * sy) / (n * sxx - sx * sx))

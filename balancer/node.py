@@ -29,6 +29,7 @@ from balancer.events import (
     LeaseAnswered,
     LeaseAsked,
     LeaseReleased,
+    LinkProbed,
     MembersChanged,
     MoveEnded,
     PlaceWanted,
@@ -44,6 +45,7 @@ from balancer.explain import Explanation, explain
 from balancer.facts import Hold, OwnFacts, ProcessFacts, Stay, View
 from balancer.gossip import Gossip
 from balancer.history import History
+from balancer.host_costs import HostCosts
 from balancer.leases import LeaseBook
 from balancer.memory import RESERVE, USABLE
 from balancer.memory_account import MemoryAccount
@@ -58,6 +60,7 @@ from balancer.ring import DecisionRing
 from balancer.runs import Runs
 from balancer.settings import Settings
 from balancer.speed import relative_speed
+from balancer.starts.slots import slowness_of
 from balancer.steadiness import Steadiness
 from balancer.subtree_facts import combined
 from balancer.subtrees import LARGEST_SHARE
@@ -92,7 +95,6 @@ class BalancerCore:
         self.filters = node_load.LoadFilters()
         self.steadiness = Steadiness()
         self.efficiency = 1.0
-        self.move_cost = migration_cost.MoveCost()
         self.ring = DecisionRing()
         self.departures = Departures(self)
         self.pauses = Pauses(self)
@@ -113,6 +115,7 @@ class BalancerCore:
             Tick: self._tick,
             VectorReceived: self._vector_received,
             MembersChanged: self._members_changed,
+            LinkProbed: self._link_probed,
             ProcessesEnded: self._processes_ended,
             LeaseAsked: self._lease_asked,
             LeaseAnswered: self._lease_answered,
@@ -134,6 +137,15 @@ class BalancerCore:
     def load(self) -> float:
         """Runnable processes on this node, including reserved and starting ones."""
         return self.processes.load() + self._other_load + self.leases.reserved_load() + self.placing.starting
+
+    @property
+    def move_cost(self) -> migration_cost.MoveCost:
+        """The cost of a move over a fast link.  `peers.costs` has that for each host."""
+        return self.peers.costs.common
+
+    @move_cost.setter
+    def move_cost(self, cost: migration_cost.MoveCost) -> None:
+        self.peers.costs = HostCosts(self.peers.links, cost)
 
     @property
     def mem_total(self) -> float:
@@ -174,6 +186,12 @@ class BalancerCore:
             return queued + started > 0.5
         crowded_s = max(self.steadiness.lasted_s(now), self.steadiness.above_s(self.settings.cpus, now))
         return queued > 0.5 and crowded_s < NEW_CROWD_S
+
+    def link_to_probe(self, now: float) -> int:
+        """The peer whose link the caller is to measure now, or 0.  The result is a `LinkProbed`."""
+        has_work = self.processes.load() - self.processes.yielding_load() > 0.5
+        pace = slowness_of(self.settings.cpus)
+        return self.peers.links.next_to_probe(self.members, now, has_work=has_work, pace=pace)
 
     def largest_share(self) -> float:
         """The largest part of this node's load that is worth moving as one subtree."""
@@ -252,6 +270,7 @@ class BalancerCore:
         self._other_load, self._guests = event.other_load, event.guests
         self.placing.tick(now)
         self.memory.expire(now)
+        self.peers.costs.fade(elapsed)
         running = table.load() + event.other_load
         self.steadiness.observe(running - table.yielding_load(), now)  # a move must not look like a new imbalance
         self.share = min(1.0, settings.cpus / max(1.0, running))
@@ -380,6 +399,11 @@ class BalancerCore:
         self._lost = ((self._lost | gone) - set(self.members)) if len(self._lost) < MAX_LOST else gone
         return self.departures.lost(gone, now)
 
+    def _link_probed(self, event: LinkProbed, now: float) -> list[Command]:
+        if event.node in self.peers.living:
+            self.peers.links.note(event.node, event.probe)
+        return []
+
     def _processes_ended(self, event: ProcessesEnded, now: float) -> list[Command]:
         """Record the exits. If one frees a CPU that a move could use, ask for a tick, which sees its successor too."""
         matters = False
@@ -449,7 +473,7 @@ class BalancerCore:
             # Costs are predicted from the resident size, of which mapped files need not be sent.
             size = max(event.size_bytes, subtree.rss_bytes if subtree is not None else 0.0)
             cost_s = migration_cost.lost_s(event.frozen_s, share, event.cpu_s)
-            self.move_cost = migration_cost.learn(self.move_cost, size, cost_s, event.transfer_s, share)
+            self.peers.costs.learn(event.node, size, cost_s, event.transfer_s, share)
         if left is not None and subtree is not None and left.home == self.node:
             self.runs.record(left, now, has_ended=False)
             self.returns.sent(left, event.node, event.cpu_s, now, subtree)

@@ -1,4 +1,7 @@
-"""This node's picture of its peers: gossiped entries, corrected by later lease answers and moves, plus distrust."""
+"""This node's picture of its peers: gossiped entries, corrected by later lease answers and moves, plus distrust.
+
+It also holds what this node has measured of each: its link, and the cost of a move to it.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,8 @@ import msgspec
 
 from balancer.facts import PeerFacts
 from balancer.gossip import Gossip
+from balancer.host_costs import HostCosts
+from balancer.links import LinkBook
 from balancer.load import EXPORT_MARGIN
 from balancer.load_fields import decode_fields
 from balancer.speed import STANDARD_SPEED
@@ -28,6 +33,8 @@ class PeerBook:
         self._told_memory: dict[int, tuple[float, float]] = {}  # node -> (free bytes, until when)
         self.living: frozenset[int] = frozenset()
         self.incompatible: dict[int, str] = {}  # node -> why it cannot take the processes of this node
+        self.links = LinkBook()
+        self.costs = HostCosts(self.links)
 
     def tell(self, node: int, load: float, now: float) -> None:
         """Record a load that is newer than the gossip. Impossible values are ignored."""
@@ -109,6 +116,8 @@ class PeerBook:
                     (fields := gossip.fields_of(node, now)).starts_programs,
                     bool(fields.limits_cpus),
                     fields.topology or _assumed_topology(gossip, cpus, now),
+                    self.links.of(node),
+                    self.costs.own(node),
                 )
             )
         return tuple(peers + self._mark_invalid(gossip, peers, now) if gossip.absurd else peers)
@@ -126,7 +135,9 @@ class PeerBook:
         return unknown
 
     def forget(self, node: int) -> None:
-        """Drop the corrections for a member that left or died."""
+        """Drop what is known of a member that left or died."""
+        self.links.forget(node)
+        self.costs.forget(node)
         self.told.pop(node, None)
         self._told_memory.pop(node, None)
         self.floors.pop(node, None)

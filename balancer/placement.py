@@ -15,6 +15,7 @@ from balancer.memory import USABLE, fits, slowdown
 from balancer.trace import Trace
 
 MARGIN = 0.1  # share of the local slowdown by which another node has to be better
+_SLOW_LINK = 1.5  # the slowdown assumed of a program, of which nothing is known yet, behind a slow link
 
 
 def place(
@@ -39,7 +40,9 @@ def place(
             if trace is not None:
                 trace.note("place", reason, node=peer.node)
             continue
-        there = share(peer.load + 1, speed_at(peer, peer.load + 1), peer.cpus)
+        there = share(peer.load + 1, speed_at(peer, peer.load + 1), peer.cpus) * (
+            _SLOW_LINK if peer.link.is_slow else 1
+        )
         if paging:
             there *= slowdown(peer.mem_total - peer.mem_free + rss_bytes, peer.mem_total)
         if trace is not None:

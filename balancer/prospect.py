@@ -14,8 +14,9 @@ from typing import NamedTuple
 
 from balancer.facts import PeerFacts, ProcessFacts, View
 from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
-from balancer.migration_cost import lost_s
-from balancer.reasons import NotMoved
+from balancer.links import LAN
+from balancer.migration_cost import MoveCost, lost_s, prior_of
+from balancer.reasons import NotMoved, Unfit
 
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
@@ -25,6 +26,9 @@ _CHEAP_BYTES = 128e6
 """A larger process gets no earlier move to an idle node.  It may still be loading, or about to start its helpers."""
 _SMALL_BYTES = 20e6
 """The size of a bare interpreter."""
+_LIVES_PER_SLOW_MOVE = 20
+"""A process of unknown life crosses a slow link only when it is so many times older than that takes.  If it then ends
+at once, it has lost 5 %."""
 ENDS_SOON = NotMoved.ENDS_SOON()
 
 
@@ -32,6 +36,14 @@ def ends_soon(process: ProcessFacts) -> bool:
     """Whether this is a compiler that is not worth a move for the sake of the load."""
     left_s = process.cpu_s if process.remaining_s is None else process.remaining_s
     return process.is_placeable_compiler and left_s < COMPILER_LIFE_S
+
+
+def too_far(process: ProcessFacts, peer: PeerFacts) -> str:
+    """Why the process is too young to cross the link to `peer` for the sake of the load; empty if it is not."""
+    if not peer.link.is_slow or process.is_sure:
+        return ""
+    move_s = prior_of(peer.link).seconds(process.rss_bytes)
+    return Unfit.NODE_FAR(move_s=f"{move_s:.1f}") if process.age_s < _LIVES_PER_SLOW_MOVE * move_s else ""
 
 
 class Offer(NamedTuple):
@@ -69,14 +81,14 @@ def _is_idle(peer: PeerFacts) -> bool:
 
 
 class Prospect:
-    """What moving one process saves here, for how long, and at what cost. `backlog`: the result of `backlog_s`."""
+    """What moving one process saves here, and for how long. `backlog`: the result of `backlog_s`."""
 
     def __init__(self, view: View, process: ProcessFacts, backlog: float) -> None:
-        own, limits, size = view.own, view.limits, process.rss_bytes
+        own, limits = view.own, view.limits
         self._view, self._process = view, process
         self._share = min(1.0, own.cpus / max(1.0, own.load))
         self.saved = relief(own, process, view.nodes)
-        self.cost_s = self._cost_of(size)
+        self._to_home = view.link_to(process.home) if process.home != own.node else LAN
         if process.remaining_s is None:
             self.life_s = max(limits.least_life_s, process.cpu_s)
             lasting = lasting_s(process, own, limits)
@@ -89,7 +101,8 @@ class Prospect:
             self.life_s = process.remaining_s
             queued_s = (backlog - _remaining_s(process)) / max(1.0, own.cpus)
             lasting = min(self.life_s, max(own.steady_s, queued_s))
-        self.lasting_s = max(0.0, lasting - view.move_cost.transfer_s(size) * self._share * own.speed)
+        self._lasting_s = lasting
+        self.cost_s, self.lasting_s = self.cost_and_lasting_s(view.move_cost)
 
     def too_young(self) -> str:
         """Why the process must first show that it lives longer than a move takes; empty if it need not."""
@@ -107,22 +120,30 @@ class Prospect:
         """The terms of a move to `peer`."""
         view, process = self._view, self._process
         added = burden(peer, process, view.nodes)
-        loss = away_loss(process, view.own.node, peer.node, view.limits)
-        if view.own.node == process.home:
+        loss = away_loss(process, view.own.node, peer.node, view.limits, peer.link, self._to_home)
+        if view.own.node == process.home or (peer.link.is_slow and peer.node != process.home):
             # The calls take time on both nodes, which delays the processes on each.
-            per_cpu_s = max(process.program_loss, loss / max(0.01, self._share * process.demand))
+            per_cpu_s = max(process.program_loss * peer.link.slowness, loss / max(0.01, self._share * process.demand))
             loss = max(loss, per_cpu_s * (self.saved + added) / 2)
         rate = cpu_weight(process) * (self.saved - added) - loss
-        return Offer(added, loss, rate * self.lasting_s, self._needed(added))
+        model = peer.move_cost or view.move_cost
+        cost_s, lasting = self.cost_and_lasting_s(model)
+        return Offer(added, loss, rate * lasting, self._needed(added, cost_s, model))
 
-    def _needed(self, added: float) -> float:
+    def cost_and_lasting_s(self, model: MoveCost) -> tuple[float, float]:
+        """What the move costs by this model, and for how long its gain lasts once the memory has been copied."""
+        size = self._process.rss_bytes
+        copying_s = model.transfer_s(size) * self._share * self._view.own.speed
+        return self._cost_of(size, model), max(0.0, self._lasting_s - copying_s)
+
+    def _needed(self, added: float, cost_s: float, model: MoveCost) -> float:
         view, process = self._view, self._process
-        if_known = view.limits.known_kappa * self.cost_s * view.own.speed * max(0.0, self.saved - added)
+        if_known = view.limits.known_kappa * cost_s * view.own.speed * max(0.0, self.saved - added)
         if process.remaining_s is not None:
             return if_known
-        if_guessed = view.limits.kappa * self.cost_s
+        if_guessed = view.limits.kappa * cost_s
         if process.is_wide:
-            least = max(view.limits.known_kappa * self.cost_s, view.limits.kappa * self._cost_of(_SMALL_BYTES))
+            least = max(view.limits.known_kappa * cost_s, view.limits.kappa * self._cost_of(_SMALL_BYTES, model))
             return min(if_guessed, max(if_known, least))
         return if_guessed
 
@@ -134,7 +155,6 @@ class Prospect:
             return False
         return view.own.mem_used + 2 * sum([one.soon_bytes for one in view.processes]) < view.own.mem_total
 
-    def _cost_of(self, size_bytes: float) -> float:
+    def _cost_of(self, size_bytes: float, model: MoveCost) -> float:
         """The prior is a freeze time, of which a crowded process loses only its share."""
-        model = self._view.move_cost
         return model.seconds(size_bytes) if model.moves else lost_s(model.seconds(size_bytes), self._share)

@@ -17,6 +17,7 @@ CLUSTER_FULL: Final = "Nothing would help, short of more or faster nodes."
 MORE_NODES: Final = "Allow it more nodes. If only those have AVX-512, start it with mosrun --portable."
 PORTABLE_BUILD: Final = "Build it for a processor that all nodes have, or start it with mosrun --portable."
 FREE_MEMORY: Final = "Free some memory on the other nodes."
+FASTER_LINK: Final = "Give that node a faster link, or give each run more work."
 ADMINISTRATOR: Final = "Only an administrator can change that."
 DOCTOR: Final = "Ask an administrator to run mosctl doctor."
 
@@ -101,6 +102,7 @@ class Unfit(Catalog):
         "Ask for less memory for each job, or free some on the other nodes.",
     )
     NODE_LACKS_MEMORY = "too little memory free", FREE_MEMORY
+    NODE_FAR = "its link is slow, and the process is too young for a move of {move_s} s", FASTER_LINK
     NODE_JUST_LEFT = "the process was there a moment ago", PASSING
     NODE_CLOSED = "{why}", "Wait until that node takes guests again. mosctl nodes shows its state."
     NODE_INCOMPATIBLE = "{incompatible}", DOCTOR

@@ -32,6 +32,7 @@ ALIKE, ENDING_S = (
 )  # runs whose ages differ by less than this part, and this time, are expected to end together
 LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the error of the measurement
 SLOWER = 0.9
+COSTLY_WORKER_LOSS = 2.0  # assumed of a worker that costs its pool more than it computes
 ASLEEP_SHARE, IDLE_SHIM_SHARE = 0.015, 0.03  # of a processor
 PATIENCE_S = 15.0  # for so long, a slow process stays away until it has lost as much as its return would cost
 TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
@@ -164,7 +165,7 @@ class Returns:
 
     def _bring_costly_workers(self, away: tuple[AwaySample, ...], now: float) -> list[Command]:
         reasons = self._workers.too_costly(away, now)
-        programs = {self._sent[pid].program for pid in reasons.keys() & self._sent.keys()}
+        programs = {self._blamed_program(self._sent[pid]) for pid in reasons.keys() & self._sent.keys()}
         for pid in self._workers.held_up & self._sent.keys():
             if self._sent[pid].program in programs:
                 reasons[pid] = RanSlower.SLOWER_BY_LOCKS(node=self._sent[pid].node)
@@ -175,8 +176,19 @@ class Returns:
                 size_bytes += max(sent.rss_bytes, sample.rss_bytes)
                 if self._may_return(size_bytes):
                     del self._sent[sample.pid]
-                    orders.append(BringHome(sample.pid, reasons[sample.pid], sent.program))
+                    orders.append(BringHome(sample.pid, reasons[sample.pid], self._blamed_program(sent)))
+                    if sent.program and not self._blamed_program(sent):
+                        self._note_loss(sent, COSTLY_WORKER_LOSS, now)
         return orders
+
+    def _blamed_program(self, sent: _Sent) -> str:
+        """Behind a slow link, a costly worker says little about its siblings on other hosts."""
+        return "" if self._core.peers.links.of(sent.node).is_slow else sent.program
+
+    def _note_loss(self, sent: _Sent, loss: float, now: float) -> None:
+        """The history holds the loss over a LAN, so the link's part counts only against such links."""
+        link = self._core.peers.links.of(sent.node)
+        self._core.history.measured(sent.program, loss / link.slowness, now)
 
     def _judge(self, sent: _Sent, sample: AwaySample, now: float) -> BringHome | None:
         first, last, read_at = sent.first, sent.last, now - sample.age_s
@@ -190,7 +202,8 @@ class Returns:
         window_s = read_at - sent.since
         has_paused = last is not None and _has_paused(last, sample, read_at - last_read_at)
         has_lost_task = last is not None and (sample.run_delay_s < last.run_delay_s or sample.cpu_s < last.cpu_s)
-        loading_s = min(sent.rss_bytes / LOADING_BYTES_PER_S, LONGEST_WINDOW_S / 2)
+        by_link_s = self._core.peers.links.of(sent.node).added_s(0, sent.rss_bytes)
+        loading_s = min(sent.rss_bytes / LOADING_BYTES_PER_S + by_link_s, LONGEST_WINDOW_S / 2)
         is_starting = sent.home_cpu_s + sample.cpu_s < START_CPU_S and read_at - sent.left_at < LONGEST_WINDOW_S
         is_starting |= sample.cpu_s < START_CPU_S and last_read_at + REPORT_S - sent.left_at < loading_s
         if first is None or is_starting or has_paused or has_lost_task or window_s > LONGEST_WINDOW_S:
@@ -209,11 +222,12 @@ class Returns:
         net = share * host[0].speed / core.settings.speed - serving
         at_home = sent.demand * min(1.0, core.settings.cpus / (core.load() + sent.demand))
         size_bytes = max(sent.rss_bytes, sample.rss_bytes)
-        is_cheaper_to_wait = window_s < PATIENCE_S and (at_home - net) * window_s < core.move_cost.seconds(size_bytes)
+        return_s = core.peers.costs.of(sent.node).seconds(size_bytes)
+        is_cheaper_to_wait = window_s < PATIENCE_S and (at_home - net) * window_s < return_s
         if loss < LEAST_LOSS or net >= SLOWER * at_home or is_cheaper_to_wait or not self._may_return(size_bytes):
             return None
         self._trials[sample.pid] = _Trial(sent.program, net, now)
-        core.history.measured(sent.program, loss, now)
+        self._note_loss(sent, loss, now)
         without_calls = (net + serving) * sent.demand / demand
         if demand > share and without_calls < SLOWER * at_home:
             return BringHome(sample.pid, RanSlower.SLOWER_BY_LOAD(node=sample.node))

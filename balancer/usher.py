@@ -1,8 +1,9 @@
 """Memory ushering (MOSIX's term): a node short of memory sends processes to nodes with free memory, whatever the load.
 
 Memory growth is extrapolated, so that a process leaves before the OOM killer acts. The smallest process that ends the
-shortage moves, or the largest if none does; it goes to the node with the most free memory. If no node has room, the
-process with the largest product of CPU time and memory is suspended for a while to avoid thrashing.
+shortage moves, or the largest if none does; it goes to the node with the most free memory, over a fast link if
+possible. If no node has room, the process with the largest product of CPU time and memory is suspended for a while to
+avoid thrashing.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
     # Those that end the shortage, smallest first; then the others, largest first.
     movable.sort(key=lambda p: _order(p, short))
     peers = [peer for peer in view.peers if not peer_reason(peer, limits)]
-    peers.sort(key=lambda peer: (-peer.mem_free, peer.node))
+    peers.sort(key=lambda peer: (peer.link.is_slow, -peer.mem_free, peer.node))
     for process in movable:
         fitting = [peer.node for peer in peers if not pair_reason(process, peer, view.nodes, limits, emergency=True)]
         if fitting:
@@ -67,12 +68,12 @@ def move_held(view: View) -> MoveTo | None:
         if process.exempt or process.vetoes or process.locked or view.own.lstay:
             continue
         fitting = [
-            (-peer.mem_free, peer.node)
+            (peer.link.is_slow, -peer.mem_free, peer.node)
             for peer in view.peers
             if not peer_reason(peer, limits) and not pair_reason(process, peer, view.nodes, limits, emergency=True)
         ]
         if fitting:
-            targets = tuple(node for _, node in sorted(fitting)[: limits.tries])
+            targets = tuple(node for *_, node in sorted(fitting)[: limits.tries])
             return MoveTo(process.pid, targets, "it waits here for memory and fits elsewhere", "memory")
     return None
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
@@ -27,6 +28,7 @@ from omprotocol.timeouts import scaled
 
 PROTOCOL_VERSION = 1
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
+OnConnect = Callable[[socket.socket], None]
 
 OTHER_NODE, OTHER_KEY = Reason("is another node", "other-node"), Reason("has another cluster key", "other-key")
 """The causes of the error "peer-stranger"."""
@@ -43,19 +45,21 @@ async def call(
     timeout_s: float = scaled(10.0),
     context: ssl.SSLContext | None = None,
     on_progress: Progress | None = None,
+    on_connect: OnConnect | None = None,
 ) -> dict[str, Any]:
     """Call `verb` on `node` at `address`:`port` and return its result.
 
-    `context` avoids creating a TLS context per call; `on_progress` receives progress reports. Raises PeerUnreachable if
-    there is no answer within `timeout_s`, PeerRefused if the other end is not that node of this cluster, or the peer's
-    MosixError.
+    `context` avoids creating a TLS context per call; `on_progress` receives progress reports, and `on_connect` the
+    socket. Raises PeerUnreachable if there is no answer within `timeout_s`, PeerRefused if the other end is not that
+    node of this cluster, or the peer's MosixError.
     """
     where = f"node {node} ({address}:{port})"
     asked = {"v": PROTOCOL_VERSION, "verb": verb, "args": dict(args or {}), "progress": on_progress is not None}
     body = encode_frame(asked)
     try:
         async with asyncio.timeout(timeout_s):
-            answer = await _exchange(address, port, context or client_context(identity), node, body, on_progress)
+            context = context or client_context(identity)
+            answer = await _exchange(address, port, context, node, body, on_progress, on_connect)
     except TimeoutError:
         raise PeerUnreachable(
             "peer-timeout", f"{where} did not answer '{verb}' within {timeout_s:g} s.", EXIT_TIMEOUT
@@ -78,12 +82,20 @@ async def call(
 
 
 async def _exchange(
-    address: str, port: int, context: ssl.SSLContext, node: int, body: bytes, on_progress: Progress | None
+    address: str,
+    port: int,
+    context: ssl.SSLContext,
+    node: int,
+    body: bytes,
+    on_progress: Progress | None,
+    on_connect: OnConnect | None,
 ) -> dict[str, Any] | None:
     reader, writer = await asyncio.open_connection(
         address, port, ssl=context, server_hostname=node_name(node), limit=FRAME_LIMIT_BYTES
     )
     try:
+        if on_connect is not None:
+            on_connect(writer.get_extra_info("socket"))
         writer.write(body)
         await writer.drain()
         while (answer := await read_frame(reader)) is not None and isinstance(answer.get("progress"), dict):

@@ -55,7 +55,7 @@ class MosixPolicy:
                 continue
             there_s = self._time_s(process, peer.node, load, own.speed, home_load)
             if not short:
-                there_s += view.move_cost.seconds(process.rss_bytes) * process.undecayed_share
+                there_s += (peer.move_cost or view.move_cost).seconds(process.rss_bytes) * process.undecayed_share
             if trace is not None:
                 trace.note("mosix", "time there", pid=process.pid, node=peer.node, value=there_s)
             if there_s < here_s:

@@ -14,7 +14,7 @@ from balancer.facts import MoveTo, OwnFacts, PeerFacts, ProcessFacts, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.memory import slowdown
 from balancer.placement import place
-from balancer.prospect import Prospect, backlog_s
+from balancer.prospect import Prospect, backlog_s, too_far
 from balancer.reasons import NotMoved
 from balancer.trace import Trace
 
@@ -128,9 +128,9 @@ class OursPolicy:
             return None
         paging = _paging(view)
         rated: list[tuple[float, int]] = []
-        best_gain = 0.0
+        best = (0.0, 0.0)  # gain and rank
         for peer in peers:
-            reason = pair_reason(process, peer, view.nodes, limits, paging=paging)
+            reason = pair_reason(process, peer, view.nodes, limits, paging=paging) or too_far(process, peer)
             if not reason and _only_moves_overload(process, peer, view):
                 reason = "that node would then be as overloaded as this one is now"
             if reason:
@@ -138,23 +138,24 @@ class OursPolicy:
                     trace.note("pair", reason, pid=process.pid, node=peer.node)
                 continue
             added, loss, gain, needed = prospect.offer(peer)
+            cost_s, lasting_s = prospect.cost_and_lasting_s(peer.move_cost or view.move_cost)
             pays = gain > max(needed, limits.min_gain)
             if trace is not None:
                 trace.note(
                     "pair",
                     f"{prospect.saved:.2f} saved here, {added:.2f} added there, {loss:.3f} lost to calls home,"
-                    f" for {prospect.lasting_s:.1f} s against {needed:.2f} s of moving:"
+                    f" for {lasting_s:.1f} s against {needed:.2f} s of moving:"
                     f" {'pays' if pays else 'does not pay'}",
                     pid=process.pid,
                     node=peer.node,
                     value=gain,
                 )
             if pays:
-                rated.append((added + loss, peer.node))
-                best_gain = max(best_gain, gain)
-        if not rated:
-            return None
-        return best_gain / prospect.lasting_s * prospect.life_s / prospect.cost_s, best_gain, rated
+                # A slow link costs what it adds to the move, spread over the time that the move pays for.
+                by_link = max(0.0, cost_s - prospect.cost_s) / lasting_s if peer.link.is_slow else 0.0
+                rated.append((added + loss + by_link, peer.node))
+                best = max(best, (gain, gain / lasting_s * prospect.life_s / cost_s))
+        return (best[1], best[0], rated) if rated else None
 
     def choose_place(
         self, view: View, rss_bytes: float, allowed: frozenset[int] | None, draw: Draw, trace: Trace | None

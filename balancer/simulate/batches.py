@@ -14,6 +14,7 @@ import msgspec
 
 from balancer.draw import Draw
 from balancer.events import BalancerEvent, Command, GuestArrived, MoveEnded, ProcessesEnded, StartMove, Tick, TickSoon
+from balancer.gain import io_loss_s
 from balancer.simulate.cluster import Simulation
 from balancer.simulate.machine import Job
 from balancer.simulate.streams import MB, StreamJob, lognormal
@@ -139,9 +140,10 @@ class BatchSimulation(Simulation):
             left_s[one], one.node = machine.remove(one), 0
             self._roots.pop(one.number, None)
         self.moves += 1
-        cost_s = self.world.fixed_cost_s + size_bytes / self.world.bytes_per_s
+        cost_s = self.world.move_s(size_bytes)
         outward_bytes = 0.0 if 1 < len(members) == self._batch.shape.stages else self._io_bytes(1.0)
-        stretch = 1 + outward_bytes / self.cores[source].settings.limits.home_bytes_per_s
+        link = self.world.link(job.home, source if target == job.home else target)
+        stretch = 1 + io_loss_s(0, outward_bytes, self.cores[source].settings.limits, link)
 
         def land() -> None:
             for one in members:
@@ -159,7 +161,9 @@ class BatchSimulation(Simulation):
 
         def done(node: int) -> None:
             unfinished.remove(node)
-            if not unfinished:
+            if not unfinished and (waiting_s := self.world.waiting_s(source, target, size_bytes)):
+                self.at(self.now + waiting_s, land)
+            elif not unfinished:
                 land()
 
         for node in (source, target):

@@ -25,6 +25,7 @@ from balancer.events import (
     LeaseAnswered,
     LeaseAsked,
     LeaseReleased,
+    LinkProbed,
     MoveEnded,
     Place,
     PlaceWanted,
@@ -37,6 +38,7 @@ from balancer.events import (
     VectorReceived,
 )
 from balancer.gossip import GossipPlan
+from balancer.links import LinkProbe
 from balancer.node import BalancerCore
 from balancer.settings import Settings
 from balancer.simulate.exec_starts import ExecStarts
@@ -214,6 +216,8 @@ class Simulation:
         held_bytes = sum(job.rss_bytes for job, _ in machine.held.values()) if machine.held else 0.0
         samples = machine.samples(self.now) if machine.jobs or machine.held else ()
         self.feed(node, Tick(samples, machine.mem_total, machine.mem_used + held_bytes, away))
+        if self.world.slow_links and (peer := self.cores[node].link_to_probe(self.now)):
+            self.feed(node, LinkProbed(peer, LinkProbe(self.world.link(node, peer))))
         if self._start_cost is not None:
             self._exec_starts.hear(self.cores[node], machine, self.now)
 
@@ -283,7 +287,8 @@ class Simulation:
         job.base_cpu_s += local_s * machine.speed
         left_s = machine.remove(job)
         self._retime(machine)
-        cost_s = 0.0 if self.world.free_moves else self.world.fixed_cost_s + job.rss_bytes / self.world.bytes_per_s
+        cost_s = 0.0 if self.world.free_moves else self.world.move_s(job.rss_bytes)
+        cost_s += self.world.waiting_s(source, command.node, job.rss_bytes)
         self.moves += 1
         job.moves += 1
         if any(node == command.node and self.now - at < PING_PONG_S for node, at in job.left):

@@ -7,12 +7,14 @@ from typing import Literal
 
 import msgspec
 
+from balancer.links import LAN, LinkSpeed
 from balancer.topology import Topology
 from balancer.vector import Aged
 
 _ABSURD = (-4.0, math.nan, 1e18, math.inf, -math.inf)
 _JUMP_EVERY_S = 7.0
 _JUMP_S = 1000.0
+_ROUND_TRIPS = 150  # of a move
 
 
 class StartCost(msgspec.Struct, frozen=True):
@@ -40,6 +42,19 @@ class World(msgspec.Struct, frozen=True):
     detect_s: float = 6.0  # time until all nodes know of a crash; see `omsim target deaths`
     start_cost: StartCost | None = None  # if given, the policy "ours" places at exec, whatever `places` says
     topologies: tuple[Topology, ...] = ()  # by default, every processor is a fast core
+    slow_links: dict[int, LinkSpeed] = {}  # by node: the link between it and all others
+
+    def link(self, a: int, b: int) -> LinkSpeed:
+        """The link between two nodes."""
+        return self.slow_links.get(a) or self.slow_links.get(b) or LAN
+
+    def move_s(self, size_bytes: float) -> float:
+        """What a move takes over a fast link."""
+        return self.fixed_cost_s + size_bytes / self.bytes_per_s
+
+    def waiting_s(self, a: int, b: int, size_bytes: float) -> float:
+        """What the link between two nodes adds to a move."""
+        return self.link(a, b).added_s(_ROUND_TRIPS, size_bytes)
 
 
 class Outage(msgspec.Struct, frozen=True):

@@ -21,6 +21,7 @@ from balancer.events import (
     HoldEnded,
     HoldProcess,
     LeaseAnswered,
+    LinkProbed,
     MoveEnded,
     Place,
     ReleaseLease,
@@ -30,10 +31,12 @@ from balancer.events import (
     StopPrecopy,
     TickSoon,
 )
+from balancer.links import LinkBook
 from migrated.core.hints import NO_HINTS
 from migrated.probe.status import read_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
+from omdiscd.balancing.link_probe import probe_link
 from omdiscd.balancing.sampling.shim_time import ShimTime
 from omdiscd.cluster.node import ThisNode
 from omdiscd.migration.recalls import RecallOrder
@@ -70,6 +73,7 @@ class Orders:
         self._feed = feed
         self._holds: dict[int, HoldProcess] = {}
         self._in_precopy: set[int] = set()
+        self.is_probing = False
 
     def carry_out(self, commands: list[Command]) -> None:
         """Start the commands and return immediately."""
@@ -98,6 +102,24 @@ class Orders:
                     self.gossip_to(command.targets)
                 case _:
                     log.debug("balancer.command", extra={"command": type(command).__name__})
+
+    def probe(self, node: int, links: LinkBook) -> None:
+        """Start to measure the link to a node.  `links` is only read."""
+        self.is_probing = self.tasks is not None
+        self._spawn(self._probe(node, links), "probe link")
+
+    async def _probe(self, node: int, links: LinkBook) -> None:
+        try:
+            probe = await probe_link(self._node, node)
+        except (MosixError, OSError) as error:
+            log.debug("link.probe_failed", extra={"node": node, "why": str(error)})
+        else:
+            before = links.of(node)
+            self._feed(LinkProbed(node, probe))
+            if (link := links.of(node)).is_slow != before.is_slow:
+                log.info("link.slow" if link.is_slow else "link.fast", extra={"node": node, "speed": str(link)})
+        finally:
+            self.is_probing = False
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         if self.tasks is None:

@@ -44,6 +44,7 @@ from balancer.starts.slots import slowness_of
 from migrated.probe.status import ProcessVanished
 from migrated.survey.check import inherited_reasons
 from omdiscd.admin import process_facts
+from omdiscd.balancing import link_probe
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
 from omdiscd.balancing.away import AwayWatch
@@ -148,6 +149,7 @@ class Balancing:
         verbs.add("balancing.lending", self._lending_state, "anyone")
         self._guest_workers.register(peer_verbs)
         self.reservations.register(peer_verbs)
+        peer_verbs.add(link_probe.VERB, link_probe.answer_probe)
         peer_verbs.add("lease-ask", self._lease_asked)
         peer_verbs.add("lease-release", self._lease_released)
 
@@ -349,6 +351,8 @@ class Balancing:
             mem_growth_per_s=self._memory.growth_per_s,
         )
         self._feed(tick)
+        if not (self._orders.is_probing or self._admin.settings.stopped) and (peer := core.link_to_probe(now)):
+            self._orders.probe(peer, core.peers.links)
         self._lending.observe(core.processes, now)
         if self._lending.is_owner_active and not settings.block:
             self._settings_changed()

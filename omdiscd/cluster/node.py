@@ -23,7 +23,7 @@ from omdiscd.core.member import Member
 from omprotocol.certificates import Identity, client_context
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError, PeerUnreachable, unknown_node
 from omprotocol.paths import Paths
-from omprotocol.peer import Progress, call
+from omprotocol.peer import OnConnect, Progress, call
 from omprotocol.timeouts import scaled
 
 PEER_TIMEOUT_S = scaled(10.0)
@@ -135,6 +135,7 @@ class ThisNode:
         args: Mapping[str, Any] | None = None,
         timeout_s: float = PEER_TIMEOUT_S,
         on_progress: Progress | None = None,
+        on_connect: OnConnect | None = None,
     ) -> dict[str, Any]:
         """Call a verb on another node.
 
@@ -149,7 +150,7 @@ class ThisNode:
             raise PeerUnreachable("node-down", f"Node #{node} is down.", EXIT_NOT_FOUND)
         address = str(IPv4Address(member.address))
         where = address, member.peer_port, self.identity, node
-        return await call(*where, verb, args, timeout_s, self._client_context, on_progress)
+        return await call(*where, verb, args, timeout_s, self._client_context, on_progress, on_connect)
 
     async def call(self, node: int, verb: str, args: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
         """`call_peer` with the signature of `ClusterView.call`."""

@@ -284,6 +284,7 @@ def test_in_the_background_the_command_returns_when_the_daemon_serves(one: OneDa
 )
 def test_a_port_in_use_is_named(one: OneDaemon, kind: int, port: int, word: str) -> None:
     with socket.socket(socket.AF_INET, kind) as other:
+        other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)  # for TIME_WAIT
         other.bind((one.address, port))
         if kind == socket.SOCK_STREAM:
             other.listen()
