@@ -49,6 +49,8 @@ DORMANT_MEMORY_REVISION: Final = 9
 """The first revision that recalls a guest before it uses dormant memory."""
 SYNC_REVISION: Final = 10
 """The first revision that answers a SyncRequest."""
+COMPRESSION_REVISION: Final = 10
+"""The first revision that takes compressed records in a page stream."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

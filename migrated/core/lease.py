@@ -27,6 +27,7 @@ class LeaseTerms:
     carry_cpu_time: bool = True
     recovery: RecoveryTerms = NO_RECOVERY
     pause_for_ids: bool = True
+    compress_memory: bool = True
 
 
 class LeaseAction(StrEnum):

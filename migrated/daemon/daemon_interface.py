@@ -90,6 +90,7 @@ def home_spec(node: LocalNode, terms: LeaseTerms, facts: ProcessStatus) -> HomeS
         waived=node.waived,
         recovery=terms.recovery,
         pause_for_ids=terms.pause_for_ids,
+        compress_memory=terms.compress_memory,
     )
 
 
@@ -108,4 +109,5 @@ def placer_spec(node: LocalNode, terms: LeaseTerms, owner: JobOwner) -> PlacerSp
         waived=node.waived,
         recovery=terms.recovery,
         pause_for_ids=terms.pause_for_ids,
+        compress_memory=terms.compress_memory,
     )

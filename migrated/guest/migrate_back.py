@@ -136,7 +136,7 @@ class GuestCapture:
         end = PagesEnd()
         try:
             if order.secret:
-                with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream:
+                with PageStream(order.secret, LAST_PASS, RETURN_STALL_S, may_compress=order.may_compress) as stream:
                     await stream.in_thread(partial(stream.accept, listener))
                     end.kept = await stream.in_thread(partial(self._stream_pages, stream, order, precopy))
             for snapshot in self._snapshots.values():

@@ -68,7 +68,8 @@ class _StreamSink(_OnwardSink):
         await last_pass.connected()
 
     async def _send(self, last_pass: LastPass) -> None:
-        async with last_pass.sending(self._order.address, self._order.port, self._order.token):
+        order = self._order
+        async with last_pass.sending(order.address, order.port, order.token, may_compress=order.may_compress):
             await asyncio.Event().wait()
 
     def close(self) -> None:

@@ -76,7 +76,7 @@ class GuestPrecopy:
             await fault_point(self._guest.spec.run_dir, "guest-round")
 
         try:
-            with PageStream(order.secret, ROUNDS, ROUNDS_STALL_S) as stream:
+            with PageStream(order.secret, ROUNDS, ROUNDS_STALL_S, may_compress=order.may_compress) as stream:
                 if order.address:
                     await stream.in_thread(lambda: stream.connect(order.address, order.port))
                 else:

@@ -67,7 +67,8 @@ async def precopy_out(
             await stream.in_thread(lambda: stream.connect(there.address, reservation.ports.pages))
             await precopy.run(stream, lambda status: _show(home, status, progress))
 
-        with PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, "at home"):
+        stream = PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S, may_compress=reservation.may_compress)
+        with stream, _as_failed_copy(home, "at home"):
             await home.request.cancellation.during(send())
         await home.at("home-precopied")
     finally:
@@ -95,7 +96,8 @@ async def precopy_on(
     """Have the host send the rounds to the next host.  Raises MosixError."""
     assert home.session is not None
     began, there = _begin(home), reservation.destination
-    home.session.link.post(StartRounds(layout.areas, reservation.hello.token, there.address, reservation.ports.pages))
+    where = there.address, reservation.ports.pages
+    home.session.link.post(StartRounds(layout.areas, reservation.hello.token, *where, reservation.may_compress))
     with _as_failed_copy(home, f"on node {home.session.node}"):
         return _outcome(await home.request.cancellation.during(_follow(home, dispatcher, progress)), began)
 
@@ -126,7 +128,7 @@ async def receive_rounds(
     assert session is not None
     with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, f"on node {session.node}"):
         await stream.in_thread(lambda: stream.connect(session.destination.whereabouts.address, session.pages_port))
-        session.link.post(StartRounds(areas, secret))
+        session.link.post(StartRounds(areas, secret, may_compress=session.may_compress))
         receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(sink)), name="rounds")
         try:
             status = await home.request.cancellation.during(_follow(home, dispatcher, progress))

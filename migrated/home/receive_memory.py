@@ -41,7 +41,7 @@ async def receive_memory(
     """
     root, mains = next(iter(restore.held)), restore.held
     held = {pid: without(runs, restore.replaced(pid)) for pid, runs in memory.take_written().items() if pid in mains}
-    order, write = _order(held), partial(_write_pages, restore.write_pages, root)
+    order, write = _order(session, held), partial(_write_pages, restore.write_pages, root)
     with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream, _as_restore_failure(root):
         inherited = memory.begin_last_pass(restore)
         end = await _by_stream(session, dispatcher, write, memory, stream, order)
@@ -62,7 +62,7 @@ async def receive_last_pass(
 
     Raises MosixError, OSError, TimeoutError.
     """
-    order, write = _order(held), partial(_write_pages, log.write_pages, root)
+    order, write = _order(session, held), partial(_write_pages, log.write_pages, root)
     with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream:
         if (end := await _by_stream(session, dispatcher, write, log, stream, order)) is None:
             log.check_room(RECORD_BYTES)
@@ -70,9 +70,9 @@ async def receive_last_pass(
     return end.kept
 
 
-def _order(held: Mapping[int, list[Run]]) -> WantPages:
+def _order(session: HostSession, held: Mapping[int, list[Run]]) -> WantPages:
     most = {pid: largest(runs, RUNS_PER_MESSAGE // len(held)) for pid, runs in held.items()}
-    return WantPages(secrets.token_hex(16), most)
+    return WantPages(secrets.token_hex(16), most, session.may_compress)
 
 
 def _write_pages(write: Callable[[int, int, bytes], None], root: int, pages: Pages) -> None:

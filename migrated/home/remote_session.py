@@ -74,6 +74,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         files_port=ports.files,
         fence=JobFence(files := FileFence(), SOLE_JOB, home.pid),
         streamed=reservation.streamed,
+        may_compress=reservation.may_compress,
     )
     session.mapped = mapped
     parts = [part for part in session.serving.enter(kind.serving(session) for kind in home.kinds) if part is not None]

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, protocol_obstacle
+from migrated.core.compatibility import COMPRESSION_REVISION, FIRST_PROTOCOL, PROTOCOL, protocol_obstacle
 from migrated.core.errors import Incompatible
 from migrated.core.hints import Hints
 from migrated.home.state import HomeSpec, HomeState
@@ -87,7 +87,11 @@ async def _send(spec: HomeSpec, offer: GuestOffer, destination: Destination) -> 
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
     hello = Hello(migration_id=offer.migration_id, token=offer.token, protocol=PROTOCOL)
     takes_offers = answer.get("takes_page_offers") is True
-    return Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, takes_offers)
+    revision = answer.get("revision")
+    may_compress = spec.compress_memory and isinstance(revision, int) and revision >= COMPRESSION_REVISION
+    return Reservation(
+        destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, takes_offers, may_compress
+    )
 
 
 def _users(facts: ProcessStatus) -> list[tuple[int, str]]:

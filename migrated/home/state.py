@@ -98,6 +98,7 @@ class HomeSpec(msgspec.Struct):
     waived: tuple[str, ...] = ()
     recovery: RecoveryTerms = NO_RECOVERY
     pause_for_ids: bool = True
+    compress_memory: bool = True
 
 
 @dataclass(eq=False)
@@ -107,6 +108,7 @@ class HostSession(Session):
     `is_standing`: it is a placed job's, which shares the lease, the file server and the port for pages with others.
     `file_server` is None then, and `job` is its number there.  `pages_lock` is held while a return or a point uses that
     port.  `undo` is None unless the job gets recovery points there.  `diagnostics`: for its undo log.
+    `may_compress`: the page streams to and from that host may have compressed records.
     """
 
     destination: Destination
@@ -118,6 +120,7 @@ class HostSession(Session):
     files_port: int
     fence: JobFence
     streamed: bool = False
+    may_compress: bool = False
     is_standing: bool = False
     job: int = SOLE_JOB
     pages_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

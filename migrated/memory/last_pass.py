@@ -84,7 +84,7 @@ class LastPass:
             self._early = {name: used_runs(pid, areas)}
 
     @contextlib.asynccontextmanager
-    async def sending(self, address: str, port: int, secret: str) -> AsyncIterator[None]:
+    async def sending(self, address: str, port: int, secret: str, *, may_compress: bool = False) -> AsyncIterator[None]:
         """Send in the background while the context is open.  The receiver reports any error after `connected`."""
 
         tracer = TracingThread()
@@ -102,7 +102,7 @@ class LastPass:
                 stream.send(self._parts(opened, tracer))
             stream.finish()
 
-        with PageStream(secret, LAST_PASS) as stream:
+        with PageStream(secret, LAST_PASS, may_compress=may_compress) as stream:
             task = asyncio.create_task(stream.in_thread(send), name="last pass")
             try:
                 yield

@@ -12,6 +12,8 @@ A *page offer* is a record with the highest bit of its PID set.  In place of the
 tag, and the PID of a sibling on the receiving node.  The receiver answers at once, with one encrypted byte, whether
 that sibling has the same contents at these addresses.  If not, an ordinary record follows.
 
+In a record with the second highest bit of its PID set, the contents are compressed (compression.py).
+
 OCB (RFC 7253) took 0.7 of the time of GCM on an AMD Zen 2, which has no VAES.  The contents come first so that they are
 page-aligned: at a small offset the kernel takes twice as long to copy them.
 
@@ -42,6 +44,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 from migrated.core.page_runs import Run, size_of
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.buffers import buffer
+from migrated.linux.tcp_progress import progress_of
+from migrated.memory.compression import RecordCompressor, decompress
 from migrated.memory.process_vm import RUNS_LIMIT, ProcessMemory
 from migrated.wire.screened_listener import screened
 from omprotocol.timeouts import scaled
@@ -65,7 +69,7 @@ _NICE: Final = -5
 _CONNECT_TIMEOUT_S, _POLL_S = scaled(10.0), 0.1
 _LENGTH, _RUN, _TRAILER = struct.Struct("!I"), struct.Struct("!QQ"), struct.Struct("!II")
 _END: Final = 0xFFFF_FFFF
-_OFFERED: Final = 1 << 31
+_OFFERED, _COMPRESSED = 1 << 31, 1 << 30
 _TAG_BYTES: Final = 16
 _OFFER: Final = struct.Struct(f"!{_TAG_BYTES}sI")
 _KEY_BYTES: Final = 16
@@ -124,14 +128,17 @@ def load_algorithms() -> None:
 
 
 class PageStream:
-    """One end of one transfer, as a context manager.  `purpose` tells apart the transfers that have the same secret."""
+    """One end of one transfer, as a context manager.  `purpose` tells apart the transfers that have the same secret.
 
-    def __init__(self, secret: str, purpose: str, stall_s: int = STALL_S) -> None:
+    `may_compress`: this end sends, and the other one knows compressed records.
+    """
+
+    def __init__(self, secret: str, purpose: str, stall_s: int = STALL_S, *, may_compress: bool = False) -> None:
         labels = [f"openmosix/memory/v4 {purpose} {number}".encode() for number in range(STREAMS)]
         digests = [hmac.digest(secret.encode(), label, "sha256") for label in labels]
         self._keys = {bytes([number]) + one[_KEY_BYTES:]: one[:_KEY_BYTES] for number, one in enumerate(digests)}
         """The keys not yet used, by the greeting that proves them."""
-        self._stall_s = stall_s
+        self._stall_s, self._may_compress = stall_s, may_compress
         self._connections: list[_Connection] = []
         self._is_ended = False
         self._round_over = threading.Barrier(STREAMS)
@@ -232,7 +239,8 @@ class PageStream:
             raise
 
     def _add(self, opened: socket.socket, greeting: bytes) -> None:
-        self._connections.append(_Connection(opened, self._keys.pop(greeting), self._stall_s))
+        compressor = RecordCompressor() if self._may_compress else None
+        self._connections.append(_Connection(opened, self._keys.pop(greeting), self._stall_s, compressor))
         if self._is_ended:
             raise StreamBroken("its page stream was broken off")
 
@@ -257,10 +265,12 @@ class PageStream:
 class _Connection:
     """Writes or reads the records of one connection."""
 
-    def __init__(self, opened: socket.socket, key: bytes, stall_s: int) -> None:
+    def __init__(
+        self, opened: socket.socket, key: bytes, stall_s: int, compressor: RecordCompressor | None = None
+    ) -> None:
         self.socket = opened
         self.carried_bytes = self.read_bytes = 0
-        self._stall_s = stall_s
+        self._stall_s, self._compressor = stall_s, compressor
         self._cipher = AESOCB3(key)
         self._nonces = (number.to_bytes(12, "big") for number in itertools.count())
         self._offer_nonces = (number.to_bytes(12, "big") for number in itertools.count(1 << 95))
@@ -286,7 +296,11 @@ class _Connection:
 
     def write(self, pid: int, runs: Sequence[Run]) -> None:
         """Send a record for `runs`, whose contents are in the buffer."""
-        self._write_record(self._plain, size_of(runs), pid, runs)
+        size, compressor = size_of(runs), self._compressor
+        if runs and compressor and (frame := compressor.compress(self._plain[:size], progress_of(self.socket))):
+            size, pid = len(frame), pid | _COMPRESSED
+            self._plain[:size] = frame
+        self._write_record(self._plain, size, pid, runs)
 
     def _offer(self, part: Part, runs: Sequence[Run]) -> bool:
         """Whether the receiver has taken `runs`, whose contents stay in the buffer, from the sibling."""
@@ -369,9 +383,16 @@ class _Connection:
         count, pid = _TRAILER.unpack_from(plain, end)
         table = end - count * _RUN.size
         runs: list[Run] = list(_RUN.iter_unpack(plain[table:end])) if table >= 0 else []
-        if table != (_OFFER.size if runs and pid & _OFFERED else size_of(runs)) or size_of(runs) > _PLAIN_LIMIT_BYTES:
+        data, size = plain[:table], size_of(runs)
+        if runs and pid & _COMPRESSED and size <= RECORD_BYTES:
+            try:
+                pid, data = pid ^ _COMPRESSED, slot[:size]
+                data[:] = decompress(plain[:table], size)
+            except ValueError as error:
+                raise StreamBroken(f"a record of its memory cannot be decompressed: {error}") from None
+        if table < 0 or len(data) != (_OFFER.size if runs and pid & _OFFERED else size) or size > _PLAIN_LIMIT_BYTES:
             raise StreamBroken("a record of its memory is cut short")
-        return pid, runs, plain[:table]
+        return pid, runs, data
 
     def _receive_exactly(self, slot: memoryview) -> None:
         while slot:

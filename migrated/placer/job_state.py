@@ -69,9 +69,8 @@ def _placer_sides(placement: JobStart, home: HomeState) -> list[PlacerSide]:
 def _home_spec(spec: PlacerSpec, program: ProgramStart) -> HomeSpec:
     where = spec.node, spec.run_dir, spec.state_dir, spec.identity
     terms = spec.lease_s, spec.grace_s, spec.carry_cpu_time
-    return HomeSpec(
-        program.pid, program.start_ticks, *where, *terms, spec.profile, spec.waived, spec.recovery, spec.pause_for_ids
-    )
+    settings = spec.recovery, spec.pause_for_ids, spec.compress_memory
+    return HomeSpec(program.pid, program.start_ticks, *where, *terms, spec.profile, spec.waived, *settings)
 
 
 def _first_record(site: PlacerSite, program: ProgramStart) -> Record:

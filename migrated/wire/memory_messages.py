@@ -55,13 +55,14 @@ class StartRounds(Message, tag="StartRounds"):
     """From home: send `areas` in rounds while the tree runs.  Resume cancels this.
 
     The page stream's keys derive from `secret`.  The host connects to `address` and `port`; without them, home connects
-    to the host's port for pages.
+    to the host's port for pages.  `may_compress`: see PageStream.
     """
 
     areas: dict[int, list[Area]]
     secret: str
     address: str = ""
     port: int = 0
+    may_compress: bool = False
 
 
 class RoundsStatus(Message, tag="RoundsStatus"):

@@ -354,11 +354,12 @@ class WantPages(Message, tag="WantPages"):
     """From home: send the memory of the captured tree.
 
     With `secret`, private memory goes by the page stream, for which home has connected, and only shared memory as
-    Pages.  `held`: by PID, the pages from the rounds that the deputies still have.
+    Pages.  `held`: by PID, the pages from the rounds that the deputies still have.  `may_compress`: see PageStream.
     """
 
     secret: str = ""
     held: dict[int, list[tuple[int, int]]] = {}
+    may_compress: bool = False
 
 
 class Pages(Message, tag="Pages"):
@@ -384,6 +385,7 @@ class SendOn(Message, tag="SendOn"):
     migration_id: str
     token: str
     streamed: bool = False
+    may_compress: bool = False
 
 
 class Dumped(Sectioned, tag="Dumped"):

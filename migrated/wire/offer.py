@@ -53,6 +53,7 @@ class Reservation(msgspec.Struct, frozen=True):
 
     `streamed`: the memory goes by the page stream (`migrated.memory.stream`) and not through CRIU's images.
     `may_precopy`: rounds of pre-copy may come first.  `takes_offers`: the page stream may have offers.
+    `may_compress`: it may have compressed records.
     """
 
     destination: Destination
@@ -62,3 +63,4 @@ class Reservation(msgspec.Struct, frozen=True):
     streamed: bool
     may_precopy: bool = False
     takes_offers: bool = False
+    may_compress: bool = False

@@ -28,6 +28,7 @@ class PlacerSpec(msgspec.Struct, frozen=True, kw_only=True):
     waived: tuple[str, ...] = ()
     recovery: RecoveryTerms = NO_RECOVERY
     pause_for_ids: bool = True
+    compress_memory: bool = True
 
 
 class LinkRequest(msgspec.Struct, frozen=True, tag_field="op", tag="link"):
@@ -79,6 +80,7 @@ class SettingsRequest(msgspec.Struct, frozen=True, tag_field="op", tag="settings
     waived: tuple[str, ...]
     recovery: RecoveryTerms
     pause_for_ids: bool = True
+    compress_memory: bool = True
 
 
 PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest | SettingsRequest | ShutOutRequest

@@ -57,6 +57,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `accept_other_accounts`: whether a guest's uid may belong to another account here, or between which names.
     `pause_for_ids`: whether the machine may be paused while a returning child or thread gets its id.
     `merge_pages`: whether KSM may merge the data that guests have inherited.
+    `compress_memory`: whether the memory of our processes may be compressed on a slow link.
     For the other keys, see RecoveryTerms.
     """
 
@@ -79,6 +80,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recover_inexact: bool = _RECOVERY.may_be_inexact
     pause_for_ids: bool = True
     merge_pages: bool = False
+    compress_memory: bool = True
 
     @property
     def recovery(self) -> RecoveryTerms:

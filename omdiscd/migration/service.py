@@ -117,7 +117,9 @@ class Migration:
         self.instructions = InstructionMoves(node, self._current, self._move_for_instruction)
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
-        terms = LeaseTerms(form.lease_s, form.grace_s, form.carry_cpu_time, form.recovery, form.pause_for_ids)
+        terms = LeaseTerms(
+            form.lease_s, form.grace_s, form.carry_cpu_time, form.recovery, form.pause_for_ids, form.compress_memory
+        )
         self._accepts_root = form.accept_root
         self.accepted_accounts = form.accept_other_accounts
         self._facts = _Facts(node, form)

@@ -74,11 +74,13 @@ def python_packages(site: Path) -> Iterator[Part]:
 
 def built_in_parts(site: Path) -> Iterator[Part]:
     """The libraries inside the Python packages: those that their SBOMs list, and those that report a version."""
+    from backports.zstd import zstd_version
     from uvloop.loop import libuv_get_version  # type: ignore[attr-defined]
     from zlib_ng.zlib_ng import ZLIBNG_RUNTIME_VERSION
 
     yield Part("libuv", ".".join(map(str, libuv_get_version().to_bytes(3))), "in uvloop", "MIT")
     yield Part("zlib-ng", ZLIBNG_RUNTIME_VERSION, "in zlib-ng", "Zlib")
+    yield Part("zstd", zstd_version, "in backports.zstd", "BSD-3-Clause OR GPL-2.0-only")
     for sbom in site.glob("*.dist-info/sboms/*.json"):
         origin = f"in {sbom.parents[1].name.partition('-')[0]}"
         for one in json.loads(sbom.read_text()).get("components", []):
@@ -124,7 +126,7 @@ def main(library: Path, files: list[str]) -> None:
         *sorted(python_packages(site)),
         *sorted(set(built_in_parts(site))),
     ]
-    (library / "PARTS").write_text(_HEAD + "".join("{:20}  {:26}  {:15}  {}\n".format(*row) for row in rows))
+    (library / "PARTS").write_text(_HEAD + "".join("{:20}  {:26}  {:17}  {}\n".format(*row) for row in rows))
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ SECOND_RELEASE = "3726d46"
 THIRD_RELEASE = "c3951ee9"
 FIFTH_RELEASE = "e5507c1e"
 SIXTH_RELEASE = "0404d459"
+SEVENTH_RELEASE = "5737fdea"
 _PLACE = "/var/tmp/earlier-release"
 _PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer", "moscmd", "omcompat")
 

@@ -50,7 +50,7 @@ class FromOriginal:
             if session.streamed:
                 last_pass.start_early()
                 there = session.destination.address, session.pages_port, session.token
-                await held.enter_async_context(last_pass.sending(*there))
+                await held.enter_async_context(last_pass.sending(*there, may_compress=session.may_compress))
             move.images = await dump_tree(home, move.dump, self.helper, sink)
             restoring.enter(kind.restoring(prepare, move) for kind in home.kinds)
             await home.at("home-dumped")
@@ -95,6 +95,7 @@ class FromHost:
                 migration_id=session.migration_id,
                 token=session.token,
                 streamed=session.streamed,
+                may_compress=session.may_compress,
             )
         )
         dumped, move.images = await home.request.cancellation.during(receive_dumped(self.old, PAGES_TIMEOUT_S))

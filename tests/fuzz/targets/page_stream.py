@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 
 from migrated.core.page_runs import Run, size_of
+from migrated.linux.tcp_progress import TcpProgress
+from migrated.memory.compression import RecordCompressor
 from migrated.memory.stream import StreamBroken, _Connection
 from tests.fuzz.byte_stream import ByteStream
 from tests.fuzz.inputs import SEPARATOR
@@ -13,7 +15,9 @@ from tests.fuzz.inputs import SEPARATOR
 _KEY = bytes(16)
 _CIPHER = AESOCB3(_KEY)
 _RECORD = b"x" * 24 + struct.pack("!QQQQII", 0x1000, 16, 0x3000, 8, 2, 7)
-SEEDS = [SEPARATOR.join([_RECORD, struct.pack("!II", 0, 0), _RECORD, struct.pack("!II", 0, 0xFFFF_FFFF)])]
+_FRAME = RecordCompressor().compress(memoryview(bytes(4096)), TcpProgress(0, 1.0, 1 << 20))
+_COMPRESSED = _FRAME + struct.pack("!QQII", 0x1000, 4096, 1, 7 | 1 << 30)
+SEEDS = [SEPARATOR.join([_RECORD, struct.pack("!II", 0, 0), _COMPRESSED, struct.pack("!II", 0, 0xFFFF_FFFF)])]
 
 
 class _CheckingSink:

@@ -12,7 +12,7 @@ from tests.soak.combinations.jobs.events import EVENTS, SIGNALS
 from tests.support.placed_lab import PATIENT
 
 CUT_MIN_S = 2.0
-_OF_NODES = "cut", "crash", "return", "busy"
+_OF_NODES = "cut", "crash", "return", "busy", "slow"
 JOB_ACTIONS = *_OF_NODES, "finish", *EVENTS, *SIGNALS
 _SERIES, _PLANNED_IN_SERIES = 25, 19
 """The last seeds of each series are for the balancer.  They follow each other, since they need another cluster."""
@@ -45,8 +45,9 @@ class Step(NamedTuple):
     at_s: float
     """Counted from the first output of the round's work, without the time that steps take."""
     action: str
-    """Of the nodes: "cut", "crash", "return" after either, and "busy".  Of any work: "finish", which lets it end.  Of a
-    job: one of `EVENTS` or `SIGNALS`.  Of a batch: "wc", "cp", "tail", "join".  Of its worker: "KILL", "TERM"."""
+    """Of the nodes: "cut", "crash", "return" after either, "busy", and "slow", which limits the link from the start,
+    so that memory is compressed.  Of any work: "finish", which lets it end.  Of a job: one of `EVENTS` or `SIGNALS`.
+    Of a batch: "wc", "cp", "tail", "join".  Of its worker: "KILL", "TERM"."""
     work: int = 0
     worker: str = "a"
 
@@ -117,6 +118,8 @@ def draw_round(seed: int, timing: Timing, jobs: int = 2, batches: int = 2) -> Ro
     for number in range(jobs, jobs + batches):
         works.append(batch := _draw_batch(rng))
         steps += _draw_batch_steps(rng, number, batch, outages)
+    if rng.random() < 0.3:
+        steps.append(Step(0.0, "slow"))
     return RoundPlan(tuple(works), _in_order(steps))
 
 

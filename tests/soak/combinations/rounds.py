@@ -31,6 +31,7 @@ from tests.support.recovery_lab import crash, needs_consent
 
 _SORTS = {BatchPlan: RunningBatch, Combination: RunningJob}
 _BUSY = ["timeout", "3", "sh", "-c", "while :; do :; done"]
+_SLOW_MBIT = 200
 _BROKEN = re.compile(r"^.*(?:\.recall_failed .*|(?=\nTraceback))", re.MULTILINE)
 """Home's log also has the lines of the rounds on other hosts."""
 _KEPT = CHECKOUT / "build" / "combinations"
@@ -73,6 +74,9 @@ class Round:
 
     def _start(self) -> None:
         self._until_host_is_up()
+        if any(step.action == "slow" for step in self._plan.steps):
+            self._host.limit_rate(_SLOW_MBIT)
+            self._cleanup.callback(self._host.limit_rate, 0)
         for number, plan in enumerate(self._plan.works):
             self._works.append(work := _SORTS[type(plan)](self._stage, f"{self._top}/{number}", plan))
             self._cleanup.callback(work.close)
@@ -114,6 +118,8 @@ class Round:
                 for node in (self._home, self._host):
                     self._cleanup.enter_context(spinner := node.popen(_BUSY))
                     self._cleanup.callback(spinner.wait)
+            case "slow":
+                self.tally.events["slow"] += 1
             case "finish":
                 self._works[step.work].open_gate("end")
             case _:

@@ -1,0 +1,61 @@
+"""Compresses the records of a page stream with Zstandard, each by itself, where that saves time.
+
+It does while earlier records still wait for a network that is slower than the compression.  The connection itself shows
+that, so it also holds for a fast link that many moves share.  The library releases the GIL.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from migrated.linux.tcp_progress import TcpProgress
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+_LEVEL: Final = 1
+"""The negative levels are hardly faster on the memory of interpreters, and leave up to half as much again."""
+_USEFUL_SHARE: Final = 0.8
+"""A record must shrink to this share of its size, or it is not worth the receiver's time."""
+_PAUSE_MAX: Final = 32
+_SLOW_BYTES_PER_S: Final = 200e6
+"""For one connection.  One core compresses about 350 MB/s to a third, which saves time up to this rate."""
+_BACKLOG_BYTES: Final = 16 << 10
+"""Less may only be waiting for a delayed acknowledgement."""
+
+
+class RecordCompressor:
+    """For one connection.  After each record that does not shrink, it leaves out twice as many as before."""
+
+    def __init__(self) -> None:
+        self._context = zstd.ZstdCompressor(_LEVEL)
+        self._pause = self._to_skip = 0
+
+    def compress(self, contents: memoryview, link: TcpProgress) -> bytes:
+        """Returns nothing if `contents` is better sent as it is."""
+        if link.backlog_bytes < _BACKLOG_BYTES or link.delivered_bytes >= link.busy_s * _SLOW_BYTES_PER_S:
+            return b""
+        if self._to_skip:
+            self._to_skip -= 1
+            return b""
+        frame = self._context.compress(contents, zstd.ZstdCompressor.FLUSH_FRAME)
+        if len(frame) <= _USEFUL_SHARE * len(contents):
+            self._pause = 0
+            return frame
+        self._pause = self._to_skip = min(max(1, 2 * self._pause), _PAUSE_MAX)
+        return b""
+
+
+def decompress(frame: memoryview, size_bytes: int) -> bytes:
+    """Raises ValueError unless `frame` is one frame that holds exactly `size_bytes`.  Never expands it further."""
+    context = zstd.ZstdDecompressor()
+    try:
+        contents = context.decompress(frame, size_bytes + 1)
+    except zstd.ZstdError as error:
+        raise ValueError(str(error)) from None
+    if len(contents) != size_bytes or not context.eof or context.unused_data:
+        raise ValueError("it has another size")
+    return contents
