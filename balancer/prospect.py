@@ -95,7 +95,7 @@ class Prospect:
             if process.is_wide and any(map(_is_idle, view.peers)):
                 self.life_s = max(self.life_s, _work_from_pool_s(process, self._share))
                 # Any overload is an imbalance then.
-                imbalance_s = max(own.steady_s, own.crowded_s if size < _CHEAP_BYTES else 0.0)
+                imbalance_s = max(own.steady_s, own.crowded_s if process.rss_bytes < _CHEAP_BYTES else 0.0)
                 lasting = max(lasting, min(self.life_s, imbalance_s))
         else:
             self.life_s = process.remaining_s
