@@ -149,6 +149,7 @@ class StartsHere(Catalog):
     HOSTS_NOT_ALLOWED = "was not among those that it may use", MORE_NODES
     HOSTS_FAILED = "had just failed to start a program", DOCTOR
     HOSTS_LACK_MEMORY = "had too little free memory for it", FREE_MEMORY
+    HOSTS_TOO_FAR = "was too slow to reach for such runs", FASTER_LINK
     HOSTS_BUSY = "was too busy or too slow", CLUSTER_FULL
 
     NOT_LEARNED = "it used too little CPU time for a move, and was not known to be worth starting elsewhere", MORE_WORK

@@ -68,6 +68,8 @@ class StartTicket(msgspec.Struct, eq=False):
     """It starts at home although a host would be better."""
     source_bytes: int = 0
     """The size of what a compiler translates, which stands for its duration; 0 if unknown."""
+    barred: Container[int] = ()
+    """The hosts that are too slow for it."""
 
 
 class _Waiting(NamedTuple):
@@ -174,7 +176,7 @@ class Admission:
         if is_patient and starts >= STARTS_MAX and not slots.has_room_at_home:
             return None
         ordered = ticket.ordered_node
-        better = [ordered] if ordered else slots.better_hosts(now, ticket.allowed, ticket.need_bytes)
+        better = [ordered] if ordered else slots.better_hosts(now, ticket.allowed, ticket.need_bytes, ticket.barred)
         linked = links.open_nodes()
         per_cpu = 2 if self._mean_cpu_s.get(ticket.build, SHORT_JOB_S) < SHORT_JOB_S else 1
         node = next((one for one in better if one in linked and (not is_patient or self._has_slot(one, per_cpu))), HOME)

@@ -2,7 +2,8 @@
 
 A program is tried once several of its runs compete for home's processors and have used some CPU time, and a
 compiler at its first such run.  Its placed runs then tell whether it deserves that: one that is too short, is slow away
-or cannot stay away rests for a while.
+or cannot stay away rests for a while.  If only one host is slow, or a host behind a slow link, the program rests only
+there.
 
 All children of a placed job run on its host.  So a program that runs several busy processes at once starts at home,
 where each of them can be placed.  So does a launcher, which mostly waits for a child that can be placed by itself: what
@@ -17,18 +18,22 @@ a compiler rests, its child, such as cc1, can be learned; otherwise the child co
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Final, Literal, TypeVar
 
 import msgspec
 
+from balancer.links import LinkSpeed
 from balancer.reasons import StartsHere
+from balancer.starts.slow_hosts import SlowHosts
 from balancer.subtrees import UNPROVEN_CPU_S
 from omprotocol.known_programs import ProgramProfile, profile_of
 from omprotocol.reason import Reason, reworded
 
 PROGRAMS_MAX: Final = 64
 RESTS_MAX: Final = 256
+HOST_PAIRS_MAX: Final = 64
+"""Of each table of `HostBars`, which has to fit into a message."""
 SHORTEST_S: Final = 0.02
 """The mean CPU time, children included, below which a start elsewhere costs home about as much as it saves."""
 SLOWEST: Final = 0.5
@@ -88,6 +93,8 @@ class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
     home_cpu_s: float = 0.0
     cause: dict[str, object] = {}
     """`Reason.to_wire` of `why`."""
+    node: int = 0
+    has_slow_link: bool = False
 
 
 class ProgramRest(msgspec.Struct, frozen=True):
@@ -98,6 +105,26 @@ class ProgramRest(msgspec.Struct, frozen=True):
     length_s: float
 
 
+class HostBars(msgspec.Struct, frozen=True):
+    """Which hosts are too slow for which programs.
+
+    Those with `slow_links` take only the programs that are `admitted` to them.  `resting`: user, program and host.
+    """
+
+    slow_links: frozenset[int] = frozenset()
+    admitted: frozenset[tuple[Executable, int]] = frozenset()
+    resting: frozenset[tuple[int, Executable, int]] = frozenset()
+
+    def of_file(self, path: str) -> frozenset[int]:
+        """The hosts that take no program of this ELF file."""
+        return self.slow_links - {node for program, node in self.admitted if program.path == path}
+
+    def of(self, uid: int, program: Executable) -> frozenset[int]:
+        """The hosts that do not take this user's runs of the program."""
+        closed = (node for node in self.slow_links if (program.learned_as, node) not in self.admitted)
+        return frozenset(closed).union(key[2] for key in self.resting if key[:2] == (uid, program))
+
+
 class Lifetimes:
     """The programs that are worth placing, and the rests of some.  `now` is in seconds on a monotonic clock."""
 
@@ -105,6 +132,9 @@ class Lifetimes:
         self._programs: dict[Executable, None] = {}
         self._rests: dict[tuple[int, Executable], ProgramRest] = {}
         self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
+        self._host_rests: dict[tuple[int, Executable, int], ProgramRest] = {}
+        self._host_runs: dict[tuple[int, Executable, int], list[PlacedRun]] = {}
+        self._slow_hosts: SlowHosts[Executable] = SlowHosts()
         self._delivered = 1.0
         for program in known:
             if program.profile.can_be_learned:
@@ -123,6 +153,18 @@ class Lifetimes:
     def resting(self, now: float) -> list[tuple[int, Executable]]:
         """User and program of each rest in force, among the programs that are worth placing."""
         return [key for key, rest in self._rests.items() if now < rest.until and key[1].learned_as in self._programs]
+
+    def bars(self, links: Mapping[int, LinkSpeed], now: float) -> HostBars:
+        """The bars that are in force.  `links`: by host."""
+        slow = {node: link for node, link in links.items() if link.is_slow}
+        admitted = sorted(self._slow_hosts.admitted(slow, now))[:HOST_PAIRS_MAX]
+        resting = frozenset(key for key, rest in self._host_rests.items() if now < rest.until)
+        return HostBars(frozenset(slow), frozenset(admitted), resting)
+
+    def host_rest_of(self, run: PlacedRun, now: float) -> ProgramRest | None:
+        """The rest that is in force for such runs on their host alone, if any."""
+        rest = self._host_rests.get((run.uid, run.program, run.node))
+        return rest if rest is not None and now < rest.until else None
 
     def observe(self, jobs: Iterable[BusyJob], now: float) -> list[Executable]:
         """Take the jobs of an overloaded node at one moment.  Returns the programs that are new."""
@@ -148,6 +190,7 @@ class Lifetimes:
                 used[job.uid, program].append(job.cpu_s)
         new = []
         for (uid, program), times in used.items():
+            self._slow_hosts.seen(program.learned_as, now)
             is_worth_it = program.profile.is_worth_placing or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
             is_allowed = program.profile.can_be_learned and not self.rest_of(uid, program, now)
             if is_worth_it and is_allowed and program.learned_as not in self._programs:
@@ -183,25 +226,40 @@ class Lifetimes:
             self._delivered = (self._delivered + min(1.0, cpu_s / (cpu_s + delay_s) / share)) / 2
 
     def note(self, run: PlacedRun, now: float) -> ProgramRest | None:
-        """Take the result of a run.  Returns the rest that it begins, if any."""
+        """Take the result of a run.  Returns the rest on all hosts that it begins, if any."""
         key = run.uid, run.program
         if run.program.learned_as not in self._programs or self.rest_of(*key, now) is not None:
             return None
         self._use(run.program.learned_as)
-        runs = self._runs.pop(key, [])[1 - _WINDOW :]
-        runs.append(msgspec.structs.replace(run, home_cpu_s=run.home_cpu_s * self._delivered))
+        run = msgspec.structs.replace(run, home_cpu_s=run.home_cpu_s * self._delivered)
+        runs = [*self._runs.pop(key, [])[1 - _WINDOW :], run]
         if not (why := _verdict(runs)):
+            if run.end == "ended":
+                self._note_on_host(run, now)
             self._runs[key] = runs
             _trim(self._runs, RESTS_MAX)
             if len(runs) == _WINDOW:  # so its next rest is a first one again
                 self._rests.pop(key, None)
             return None
-        before = self._rests.pop(key, None)
-        is_again = before is not None and now < before.until + LONGEST_REST_S
-        length_s = min(2 * before.length_s, LONGEST_REST_S) if before and is_again else FIRST_REST_S
-        self._rests[key] = rest = ProgramRest(why, now + length_s, length_s)
+        self._host_runs = {one: found for one, found in self._host_runs.items() if one[:2] != key}
+        self._rests[key] = rest = _next_rest(self._rests.pop(key, None), why, now)
         _trim(self._rests, RESTS_MAX)
         return rest
+
+    def _note_on_host(self, run: PlacedRun, now: float) -> None:
+        self._slow_hosts.ran(run.program.learned_as, run.node, run.cpu_s, now)
+        if self.host_rest_of(run, now) is not None:
+            return
+        key = run.uid, run.program, run.node
+        runs = [*self._host_runs.pop(key, [])[1 - _WINDOW :], run]
+        if _are_slow(runs):
+            self._host_rests[key] = _next_rest(self._host_rests.pop(key, None), StartsHere.SLOW_RUNS(), now)
+            _trim(self._host_rests, HOST_PAIRS_MAX)
+            return
+        self._host_runs[key] = runs
+        _trim(self._host_runs, RESTS_MAX)
+        if len(runs) == _WINDOW:
+            self._host_rests.pop(key, None)
 
     def _use(self, program: Executable) -> None:
         self._programs.pop(program, None)
@@ -209,23 +267,44 @@ class Lifetimes:
         _trim(self._programs, PROGRAMS_MAX)
 
 
+def _next_rest(before: ProgramRest | None, why: str, now: float) -> ProgramRest:
+    is_again = before is not None and now < before.until + LONGEST_REST_S
+    length_s = min(2 * before.length_s, LONGEST_REST_S) if before and is_again else FIRST_REST_S
+    return ProgramRest(why, now + length_s, length_s)
+
+
 def _verdict(runs: list[PlacedRun]) -> str:
-    """Why a program with these latest runs should rest; empty if it should not."""
+    """Why a program with these latest runs should rest on all hosts; empty if it should not."""
     last, ends = runs[-1], Counter(run.end for run in runs)
     if last.end == "recalled" and ends["recalled"] * _RUNS_PER_RECALL > ends["ended"]:
         return reworded(Reason.from_wire(last.cause), f"a run was brought home because {last.why}")
     if last.end == "refused" and ends["refused"] >= max(_JUDGED_AFTER, 3 * ends["ended"]):
         return reworded(Reason.from_wire(last.cause), f"its runs could not be placed because {last.why}")
-    cpu_s, home_cpu_s = sum(run.cpu_s for run in runs), sum(run.home_cpu_s for run in runs)
-    if ends["ended"] < _JUDGED_AFTER:
-        is_crawling = ends["ended"] > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
-        return StartsHere.SLOW_RUNS() if is_crawling and not last.program.profile.is_worth_placing else ""
-    if cpu_s < SHORTEST_S * ends["ended"]:
+    cpu_s = sum(run.cpu_s for run in runs)
+    if ends["ended"] >= _JUDGED_AFTER and cpu_s < SHORTEST_S * ends["ended"]:
         return StartsHere.BRIEF_RUNS(cpu_ms=round(1000 * cpu_s / ends["ended"]))
-    if last.program.profile.is_worth_placing:  # its first runs have filled the caches of the hosts
+    return StartsHere.SLOW_RUNS() if _are_slow(runs, left_out=_hosts_to_blame(runs)) else ""
+
+
+def _hosts_to_blame(runs: list[PlacedRun]) -> set[int]:
+    """Those with slow links, and of several others the one on which the runs have lost most."""
+    lost_s: dict[int, float] = defaultdict(float)
+    for run in runs:
+        if run.end == "ended" and not run.has_slow_link:
+            lost_s[run.node] += run.home_cpu_s - run.cpu_s
+    worst = {max(lost_s, key=lost_s.__getitem__)} if len(lost_s) > 1 else set()
+    return worst | {run.node for run in runs if run.has_slow_link}
+
+
+def _are_slow(runs: list[PlacedRun], left_out: Container[int] = ()) -> bool:
+    """Whether these latest runs of a program, but for those on the hosts `left_out`, got much less than at home."""
+    if is_compiler := runs[-1].program.profile.is_worth_placing:  # its first runs have filled the caches of the hosts
         runs = runs[_WINDOW // 2 :] if len(runs) == _WINDOW else []
-    is_slow = sum(run.cpu_s for run in runs) < SLOWEST * sum(run.home_cpu_s for run in runs)
-    return StartsHere.SLOW_RUNS() if is_slow else ""
+    ended = [run for run in runs if run.end == "ended" and run.node not in left_out]
+    cpu_s, home_cpu_s = sum(run.cpu_s for run in ended), sum(run.home_cpu_s for run in ended)
+    if len(ended) < _JUDGED_AFTER:
+        return not is_compiler and len(ended) > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
+    return cpu_s < SLOWEST * home_cpu_s
 
 
 def _trim(table: dict[_Key, _Value], limit: int) -> None:

@@ -27,6 +27,8 @@ KEPT_FREE_BYTES: Final = 192 << 20
 """On a host.  It is more than that at which a host sends its guests home."""
 _CLEARLY_FASTER: Final = 1.3
 """By this factor a host must beat a slow processor that is idle at home, since placing has its costs."""
+_SLOW_LINK_PACE: Final = 0.5
+"""For the order of the hosts.  A job that is admitted behind a slow link may wait for as long as it computes."""
 _NOISE: Final = 0.5
 _SLOWEST_CPUS: Final = 0.1
 
@@ -42,6 +44,7 @@ class NodeSize(msgspec.Struct, frozen=True, array_like=True):
     limits_cpus: bool = False
     """It has more processors than `cpus`, and further jobs would take those."""
     topology: Topology = ALL_FAST
+    has_slow_link: bool = False
 
     @property
     def fast_cpus(self) -> float:
@@ -178,24 +181,29 @@ class Slots:
         host = self._hosts[node]
         return _has_free_cpu(host.size.fast_cpus, host.load)
 
-    def better_hosts(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> list[int]:
+    def better_hosts(
+        self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0, barred: Container[int] = ()
+    ) -> list[int]:
         """The hosts with memory for one more job that would run it faster than home, best first.
 
-        None while home has room.
+        None while home has room.  `barred`: the hosts that are too slow for this program.
         """
         if self.has_room_at_home:
             return []
         found, lot = [], self._draw.random()  # in a fixed order, all homes would pick the same idle host
-        for node, host, obstacle in self._offers(now, allowed, need_bytes):
+        for node, host, obstacle in self._offers(now, allowed, need_bytes, barred):
             if not obstacle:
-                found.append((-_rate(host.size, host.load), host.load, hash((node, lot)), node))
+                pace = _SLOW_LINK_PACE if host.size.has_slow_link else 1.0
+                found.append((-pace * _rate(host.size, host.load), host.load, hash((node, lot)), node))
         return [node for *_, node in sorted(found)]
 
-    def why_at_home(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> Reason:
+    def why_at_home(
+        self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0, barred: Container[int] = ()
+    ) -> Reason:
         """Why there are no `better_hosts`; empty if there are."""
         if self.has_room_at_home:
             return StartsHere.HOME_HAD_ROOM()
-        obstacles = {obstacle for *_, obstacle in self._offers(now, allowed, need_bytes)}
+        obstacles = {obstacle for *_, obstacle in self._offers(now, allowed, need_bytes, barred)}
         if not obstacles:
             return StartsHere.NO_HOSTS()
         if None in obstacles:
@@ -204,7 +212,7 @@ class Slots:
         return reworded(found[0], f"each other node {', or '.join(sorted(found))}")
 
     def _offers(
-        self, now: float, allowed: Container[int] | None, need_bytes: int
+        self, now: float, allowed: Container[int] | None, need_bytes: int, barred: Container[int]
     ) -> Iterator[tuple[int, _Host, StartsHere | None]]:
         """Each host that takes jobs, with what speaks against one more, if anything does."""
         at_home = _rate(self.home, self.home_load, self._serving) * (
@@ -216,6 +224,8 @@ class Slots:
                 continue
             if allowed is not None and node not in allowed:
                 yield node, host, StartsHere.HOSTS_NOT_ALLOWED
+            elif node in barred:
+                yield node, host, StartsHere.HOSTS_TOO_FAR
             elif now < host.rests_until:
                 yield node, host, StartsHere.HOSTS_FAILED
             elif not host.has_memory_for(need_bytes):

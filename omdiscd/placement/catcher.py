@@ -229,7 +229,7 @@ class Catcher:
             return self._slots.why_at_home(now) or StartsHere.NEWLY_CROWDED()
         if ticket.had_no_link:
             return NotPlaced.START_NO_LINK()
-        why = self._slots.why_at_home(now, ticket.allowed, ticket.need_bytes)
+        why = self._slots.why_at_home(now, ticket.allowed, ticket.need_bytes, ticket.barred)
         return why or ("" if self._may_place(now) else StartsHere.OLD_LOADS())
 
     def _runs_placeable(self, pid: int) -> bool:
@@ -269,7 +269,8 @@ class Catcher:
         if self._loads is not None and (task := slurm_task_of(attempt.pid)) is not None:
             ticket.allowed = allowed = large_enough(allowed, task, self._loads.hosts)
             ticket.need_bytes = max(ticket.need_bytes, task.memory_bytes // task.cpus)
-        has_host = bool(self._slots.better_hosts(now, allowed, ticket.need_bytes))
+        ticket.barred = self._wanted.bars.of_file(program.path)
+        has_host = bool(self._slots.better_hosts(now, allowed, ticket.need_bytes, ticket.barred))
         if not has_host and not (program.profile.waits_for_room and self._slots.jobs_away and allowed != frozenset()):
             raise NotWanted
         caller = read_caller(attempt.pid)
@@ -298,6 +299,7 @@ class Catcher:
     def _queue(self, ticket: StartTicket) -> None:
         ticket.since = time.monotonic()
         caller, attempt, _ = self._stopped[ticket]
+        ticket.barred = self._wanted.bars.of(attempt.uid, attempt.program)
         self._admission.add(ticket, OwnerLinks(self._placers, caller.owner, attempt.is_compilation))
         self._admit()
         if not ticket.node:

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from balancer.starts.lifetimes import Executable, PlacedRun
+from balancer.starts.lifetimes import Executable, HostBars, PlacedRun
 from balancer.starts.slots import NodeSize
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile
@@ -27,6 +27,7 @@ class CatchPrograms(msgspec.Struct, tag=True):
     lists: Selection = NO_LISTS
     may_all_fork: bool = False
     needs: list[int] = []
+    bars: HostBars = HostBars()
 
 
 class CatchLoads(msgspec.Struct, tag=True):

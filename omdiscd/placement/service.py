@@ -13,12 +13,14 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
 from balancer.reasons import StartsHere
 from balancer.speed import relative_speed
 from balancer.starts.admission import placers_for
-from balancer.starts.lifetimes import PROGRAMS_MAX, Executable, Lifetimes
+from balancer.starts.lifetimes import PROGRAMS_MAX, Executable, Lifetimes, PlacedRun
 from balancer.starts.memory_needs import MemoryNeeds, RunSize
 from balancer.starts.slots import NodeSize
 from migrated.catch.description import JobOwner
@@ -255,7 +257,9 @@ class PlacementService:
         crossing = self._balancing.portable_only
         peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now, homes=crossing))
         return [
-            NodeSize(one.node, one.cpus, one.speed, one.load, one.mem_free, one.limits_cpus, one.topology)
+            NodeSize(
+                one.node, one.cpus, one.speed, one.load, one.mem_free, one.limits_cpus, one.topology, one.link.is_slow
+            )
             for one in peers
         ]
 
@@ -272,7 +276,8 @@ class PlacementService:
         lifetimes, settings = self._lifetimes, self._core.settings
         programs = self._files, frozenset(lifetimes.programs), frozenset(lifetimes.resting(now))
         needs = [self._needs.need_bytes(file.path) for file in self._files]
-        wanted = CatchPrograms(*programs, self._lists, self._allows_all, needs)
+        bars = lifetimes.bars({host.node: self._core.peers.links.of(host.node) for host in hosts}, now)
+        wanted = CatchPrograms(*programs, self._lists, self._allows_all, needs, bars)
         for message in (wanted, self._rules(hosts)):
             if self._told.get(type(message)) != message and self._catcher.send(message):
                 self._told[type(message)] = message
@@ -317,9 +322,17 @@ class PlacementService:
             if event.is_ordered and not self._orders.settle(event) and is_worth_a_move:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:
-            if rest := self._lifetimes.note(run, time.monotonic()):
-                log.info("placement.resting", extra={"program": run.program.path, "uid": run.uid, "why": rest.why})
-                self._tell()
+            self._note_run(replace(run, has_slow_link=self._core.peers.links.of(run.node).is_slow), time.monotonic())
+
+    def _note_run(self, run: PlacedRun, now: float) -> None:
+        on_host = self._lifetimes.host_rest_of(run, now)
+        whose = {"program": run.program.path, "uid": run.uid}
+        if rest := self._lifetimes.note(run, now):
+            log.info("placement.resting", extra={**whose, "why": rest.why})
+        elif not on_host and (rest := self._lifetimes.host_rest_of(run, now)):
+            log.info("placement.resting_on_host", extra={**whose, "node": run.node, "why": rest.why})
+        if rest:
+            self._tell()
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
         assert self._tasks is not None

@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
+import msgspec
+
 from balancer.starts.admission import Admission, StartTicket
 from balancer.starts.lifetimes import CRAWLING, Executable, PlacedRun
 from balancer.starts.slots import Slots, slowness_of
@@ -212,7 +214,7 @@ class Starts:
 
     def _add_run(self, attempt: ProgramAttempt, run: PlacedRun) -> None:
         if not attempt.is_ordered and attempt.uid >= 0:
-            self._report.runs.append(run)
+            self._report.runs.append(msgspec.structs.replace(run, node=attempt.node))
             self._report_soon(is_urgent=run.end == "recalled" or run.cpu_s < CRAWLING * run.home_cpu_s)
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:

@@ -7,6 +7,7 @@ import pytest
 from balancer.links import LAN, LinkSpeed
 from balancer.simulate.batches import BATCHES, START_S, Batch, BatchSimulation
 from balancer.simulate.world import World
+from tests.sim.build_model import Build
 
 WIFI = LinkSpeed(0.01, 2e6)
 """What TCP gets from 30 Mbit/s with 10 ms and 1 % loss."""
@@ -64,3 +65,18 @@ def test_the_costs_of_a_busy_minute_are_forgotten(later_s: float, is_spread: boo
         simulation.cores[1].peers.costs.learn(2, 12e6, 5.0, 0.0, 1.0)
     simulation.run()
     assert (simulation.moves > 0) == is_spread
+
+
+@pytest.mark.parametrize(("files", "job_s", "width"), [(34, 0.4, 3), (34, 0.4, 36), (272, 0.4, 6), (40, 3.0, 6)])
+def test_a_build_keeps_its_speed(files: int, job_s: float, width: int) -> None:
+    assert Build(2, width, files, job_s).seconds / Build(3, width, files, job_s, slow_link=WIFI).seconds >= 0.95
+
+
+def test_the_model_shows_the_loss_of_a_build_without_measurements() -> None:
+    assert Build(2, 6, 34, 0.4).seconds / Build(3, 6, 34, 0.4, slow_link=WIFI, is_measured=False).seconds < 0.5
+
+
+def test_a_long_build_of_long_jobs_uses_the_slow_node() -> None:
+    with_it = Build(3, 6, 200, 5.0, slow_link=WIFI)
+    assert with_it.ended_on[SLOW_NODE] > 20
+    assert Build(2, 6, 200, 5.0).seconds / with_it.seconds > 1.1

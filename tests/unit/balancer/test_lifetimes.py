@@ -2,7 +2,9 @@
 
 import pytest
 
+from balancer.links import LAN, LinkSpeed
 from balancer.starts.lifetimes import PROGRAMS_MAX, BusyJob, Executable, Lifetimes, PlacedRun
+from balancer.starts.slow_hosts import CACHED_S
 
 GCC, CC1, POOL = Executable("/gcc"), Executable("/cc1"), Executable("/pool")
 SCRIPT = Executable("/bash", 7)
@@ -173,3 +175,47 @@ def test_the_program_that_was_used_longest_ago_is_forgotten() -> None:
         "/1",
         [GCC, CC1],
     )
+
+
+LINKS = {2: LAN, 3: LAN, 4: LinkSpeed(0.01, 2e6)}
+
+
+def ended_on(node: int, program: Executable, cpu_s: float, home_cpu_s: float) -> PlacedRun:
+    return PlacedRun(1000, program, "ended", "", cpu_s, home_cpu_s, node=node, has_slow_link=LINKS[node].is_slow)
+
+
+@pytest.mark.parametrize("program", [GCC, POOL])
+def test_a_program_that_is_slow_on_one_host_rests_only_there(program: Executable) -> None:
+    lifetimes = Lifetimes([program])
+    for _ in range(32):
+        assert not lifetimes.note(ended_on(2, program, 0.3, 0.1), 0)
+        assert not lifetimes.note(ended_on(3, program, 0.3, 3.0), 0)
+    bars = [lifetimes.bars(LINKS, now).of(uid, program) for uid, now in ((1000, 59), (1001, 59), (1000, 60))]
+    assert bars == [{3, 4}, {4}, {4}]
+
+
+@pytest.mark.parametrize("program", [GCC, POOL])
+def test_a_slow_link_is_never_blamed_on_the_program(program: Executable) -> None:
+    lifetimes = Lifetimes([program])
+    assert not any(lifetimes.note(ended_on(4, program, 2.0, 30.0), 0) for _ in range(64))
+    assert lifetimes.bars(LINKS, 1).of(1000, program) == {4}
+
+
+def test_a_program_that_is_slow_on_several_hosts_rests_on_all() -> None:
+    lifetimes = Lifetimes([GCC])
+    assert any(lifetimes.note(ended_on(2 + number % 2, GCC, 0.1, 0.5), 0) for number in range(32))
+
+
+@pytest.mark.parametrize(("cpu_s", "seconds", "barred"), [(3.0, 100, {4}), (3.0, 300, set()), (0.3, 300, {4})])
+def test_a_slow_link_is_for_long_runs_of_a_program_in_long_use(cpu_s: float, seconds: int, barred: set[int]) -> None:
+    lifetimes = Lifetimes([GCC])
+    for now in range(seconds):
+        lifetimes.note(ended_on(2, GCC, cpu_s, 0.1), now)
+    bars = lifetimes.bars(LINKS, seconds)
+    assert bars.of(1000, Executable(GCC.path, 7)) == bars.of_file(GCC.path) == barred
+
+
+def test_a_host_that_has_the_files_is_used_at_once_by_the_next_build() -> None:
+    lifetimes = Lifetimes([GCC])
+    lifetimes.note(ended_on(4, GCC, 3.0, 1.0), 0)
+    assert [lifetimes.bars(LINKS, now).of(1000, GCC) for now in (CACHED_S - 1, CACHED_S)] == [set(), {4}]
