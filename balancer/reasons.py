@@ -6,14 +6,12 @@ import enum
 from typing import Final
 
 from omprotocol.catalog import Catalog
+from omprotocol.no_remedy import CLUSTER_FULL, LEAVE_SINGLY, NOT_NEEDED, PASSING
 
-NOT_NEEDED: Final = "Nothing needs to be done."
-PASSING: Final = "Nothing needs to be done: that does not last."
 MORE_WORK: Final = "Give each run more work."
 FEWER_CALLS: Final = "Let it compute more for each time that it uses a file, a pipe or a socket."
 MORE_AT_ONCE: Final = "Run more of them at once."
 FEWER_AT_ONCE: Final = "Run fewer of them at once."
-CLUSTER_FULL: Final = "Nothing would help, short of more or faster nodes."
 MORE_NODES: Final = "Allow it more nodes. If only those have AVX-512, start it with mosrun --portable."
 PORTABLE_BUILD: Final = "Build it for a processor that all nodes have, or start it with mosrun --portable."
 FREE_MEMORY: Final = "Free some memory on the other nodes."
@@ -156,5 +154,5 @@ class StartsHere(Catalog):
     BRIEF_RUNS = "its runs use only {cpu_ms} ms of CPU time", MORE_WORK
     SLOW_RUNS = "its runs wait more on another node than at home", FEWER_CALLS
     STREAMING = "it passes much data through a pipeline, whose stages move only together", FEWER_CALLS
-    PARALLEL = "it runs several busy processes at once", "Nothing needs to be done: they can leave one by one."
+    PARALLEL = "it runs several busy processes at once", LEAVE_SINGLY
     LAUNCHER = "it mostly waits for a child, which is started on other nodes instead", NOT_NEEDED

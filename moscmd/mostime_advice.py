@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from moscmd.mosctl.nproc import UsableProcessors
 from moscmd.mostime_report import ESTIMATED_SHARE, HOME, IDLE_SHARE, LONG_S, is_sized_by_home
+from omprotocol.no_remedy import NO_REMEDY
 from omprotocol.reason import HOME_HAD_ROOM
 
 NOTABLE_SHARE: Final = 0.25
@@ -48,7 +49,7 @@ def add_advice(summary: _Plain, use: _Plain, usable: UsableProcessors, *, is_wid
 
 
 def _remedy(cause: _Plain) -> str:
-    return "" if cause.get("code") == HOME_HAD_ROOM or cause["advice"].startswith("Nothing") else cause["advice"]
+    return "" if cause.get("code") == HOME_HAD_ROOM or cause["advice"] in NO_REMEDY else cause["advice"]
 
 
 def _costs(summary: _Plain, *, has_filled_hosts: bool) -> list[_Cost]:

@@ -12,11 +12,12 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
-from balancer.reasons import ADMINISTRATOR, NOT_NEEDED
+from balancer.reasons import ADMINISTRATOR
 from migrated.linux import process_title
 from omdiscd.balancing.sampling.sampler import Seen
 from omprotocol.catalog import Catalog
 from omprotocol.known_programs import profile_of
+from omprotocol.no_remedy import NOT_NEEDED
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 
 OWN = frozenset({"omdiscd", "criu", *process_title.NAMES})

@@ -8,11 +8,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, NOT_NEEDED, PASSING, PORTABLE_BUILD, NotMoved
+from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, PORTABLE_BUILD, NotMoved
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from omdiscd.migration.recalls import SENT_HOME
+from omprotocol.no_remedy import LEAVE_SINGLY, NEXT_LEAVES, NOT_NEEDED, PASSING
 from omprotocol.reason import HOME_HAD_ROOM, Reason, as_reason
 
 CHANGE_PROGRAM: Final = "Only a change to the program would let it run elsewhere."
@@ -40,11 +41,11 @@ _AFTER_RECALL: Final = {
     Cause.INSTRUCTION: PORTABLE_BUILD,
     Cause.NATIVE: "Name the processor instead, as in -march=x86-64-v3.",
     Cause.PROGRAM_32_BIT: "Use a 64-bit build of that program.",
-    Cause.WORKERS: "Nothing needs to be done: its processes can now leave one by one.",
+    Cause.WORKERS: LEAVE_SINGLY,
     Cause.ORPHANS: "Let it wait for the processes that it starts.",
     Cause.EXECUTED: "Run that file only after the job that writes it has ended.",
     Cause.MOUNTS: PASSING,
-    Cause.NEXT_COMMAND: "Nothing needs to be done: its next command can leave in turn.",
+    Cause.NEXT_COMMAND: NEXT_LEAVES,
     Cause.NO_POINT: _UPGRADE,
     Cause.NEW_TERMINAL: _UPGRADE,
 }

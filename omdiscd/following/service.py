@@ -17,14 +17,15 @@ import msgspec
 
 from balancer.candidates import peer_reason
 from balancer.events import ProcessSample
-from balancer.reasons import PASSING, StartsHere
+from balancer.reasons import StartsHere
 from balancer.runs import TOO_SHORT
+from balancer.vetoes import IMPORTING, PASS_OF_PLACEABLE, STARTING_WORKER
 from migrated.catch.describe import IN_CONTAINER, is_in_other_namespaces
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
-from omdiscd.balancing.facts import IMPORTING, NOT_SURVEYED, PASS_OF_PLACEABLE, STARTING_WORKER
+from omdiscd.balancing.facts import NOT_SURVEYED
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
@@ -40,6 +41,7 @@ from omdiscd.migration.service import Migration
 from omdiscd.placement.messages import CatchFollowed, CatchReport, FollowedStay, StartEvent
 from omdiscd.placement.service import PlacementService
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.no_remedy import PASSING
 from omprotocol.reason import NO_REASON, Reason
 from omprotocol.timeouts import scaled
 

@@ -6,6 +6,7 @@ import enum
 from typing import Final
 
 from omprotocol.catalog import Catalog
+from omprotocol.no_remedy import NOT_NEEDED
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
@@ -19,7 +20,7 @@ class NotPlaced(Catalog):
     START_CONFINED = "it is confined by {what}"
     START_32_BIT = "it is a 32-bit program"
     START_TRACED = "it is traced", "Run it without the debugger or tracer."
-    START_SUPERVISED = "openMosix was supervising it for a move, a return or a save", "Nothing needs to be done."
+    START_SUPERVISED = "openMosix was supervising it for a move, a return or a save", NOT_NEEDED
     START_THREADS = "it had several threads when it started its program"
     START_HAS_CHILDREN = "it had children before it started its program"
     START_SIGNAL_PENDING = "a signal was pending or had stopped it"

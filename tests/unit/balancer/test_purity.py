@@ -19,6 +19,7 @@ ALLOWED = {
     "msgspec",
     "omprotocol.catalog",  # tests/test_architecture.py checks that these are pure too
     "omprotocol.known_programs",
+    "omprotocol.no_remedy",
     "omprotocol.reason",
     "operator",
     "re",

@@ -11,6 +11,7 @@ from migrated.core.refusals import listed
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.following.advice import CHANGE_PROGRAM, UNEXPLAINED, with_advice
 from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
+from omprotocol.no_remedy import NO_REMEDY
 from omprotocol.reason import HOME_HAD_ROOM, Reason
 
 OF_THE_BALANCER = [*NotMoved, *RanSlower, *StartsHere, *Unfit]
@@ -20,6 +21,12 @@ def test_every_reason_of_the_balancer_has_advice_and_a_code_of_its_own() -> None
     assert [why for why in OF_THE_BALANCER if not why.advice] == []
     codes = [why.code for why in (*OF_THE_BALANCER, *NotPlaced, *Why)]
     assert [why for why in OF_THE_BALANCER if codes.count(why.code) > 1 or why.code in set(Cause)] == []
+
+
+def test_mostime_knows_all_advice_that_asks_nothing() -> None:
+    told = {why.advice for why in (*OF_THE_BALANCER, *NotPlaced, *Why)}
+    told |= {with_advice(Reason("some words", code)).advice for code in Cause}
+    assert {advice for advice in told if advice.startswith("Nothing")} == NO_REMEDY
 
 
 def test_every_recall_and_refusal_has_advice_whatever_its_words() -> None:
