@@ -31,6 +31,19 @@ class LockSample(msgspec.Struct, frozen=True, gc=False):
     cpu_s: float
 
 
+class Circumstances(msgspec.Struct, frozen=True, gc=False):
+    """What `balancer.vetoes` needs of a process.  The facts about its start may be left out once it is past that."""
+
+    failed_move: str = ""  # why it rests after one
+    recall: str = ""  # likewise
+    renews_shared_memory: bool = False  # it has lately mapped a new file in /dev/shm
+    lacks_semaphores: bool = False  # it is a pool's spawned worker, and has not opened any
+    module_reads: int = 0  # its reads since the last sample, if its program imports modules
+    is_unproven_stage: bool = False  # see `Forest.is_unproven_stage`
+    is_of_placed_program: bool = False  # it runs at home, and its program or its parent's is placed
+    is_placed_guest: bool = False  # it would move by way of its home
+
+
 class ProcessSample(msgspec.Struct, gc=False):
     """One sample of a process on this node. CPU time, run delay and I/O are totals since it started or arrived."""
 
@@ -68,6 +81,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     is_streaming: bool = False  # see `Forest.is_streaming`
     inherited_bytes: float = 0.0  # the part of `rss_bytes` that is counted for another member
     pool_workers: int = 1  # how many busy processes here take tasks from the same queue, itself included
+    circumstances: Circumstances = Circumstances()
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):

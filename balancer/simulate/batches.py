@@ -1,7 +1,7 @@
 """Batches as `make -j` and `xargs -P` run them: on one node, a few jobs at a time, each exit starting the next.
 
 Short jobs are decided by what the other scenarios leave out, so this model adds it: a move takes CPU time on both
-nodes, exits are reported as they happen, and the balancer gets the extra ticks that it asks for.
+nodes, exits are reported as they happen, the balancer gets the extra ticks that it asks for, and its vetoes apply.
 """
 
 from __future__ import annotations
@@ -13,13 +13,24 @@ from typing import NamedTuple
 import msgspec
 
 from balancer.draw import Draw
-from balancer.events import BalancerEvent, Command, GuestArrived, MoveEnded, ProcessesEnded, StartMove, Tick, TickSoon
+from balancer.events import (
+    BalancerEvent,
+    Circumstances,
+    Command,
+    GuestArrived,
+    MoveEnded,
+    ProcessesEnded,
+    StartMove,
+    Tick,
+    TickSoon,
+)
 from balancer.gain import io_loss_s
 from balancer.simulate.cluster import Simulation
 from balancer.simulate.machine import Job
 from balancer.simulate.streams import MB, StreamJob, lognormal
-from balancer.simulate.trees import SINGLE, TreeShape, in_subtrees
+from balancer.simulate.trees import SINGLE, TreeShape, in_subtrees, with_vetoes
 from balancer.simulate.world import StartCost, World
+from balancer.vetoes import PLACING_S, NodeMoment
 
 START_S = 3.0  # by then the nodes know each other
 LOOK_S = 0.25  # as in the daemon
@@ -36,6 +47,7 @@ class Batch(NamedTuple):
     io_bytes_per_s: float = 0.0
     is_placeable: bool = True  # not if its jobs are forked without an exec, or are known to be slow away
     shape: TreeShape = SINGLE  # `sizes_s` and `slots` count its stages
+    start: Circumstances = Circumstances()  # those of each job at home
 
 
 def _jittered(size_s: float, count: int, seed: int, sigma: float = 0.05) -> tuple[float, ...]:
@@ -95,13 +107,23 @@ class BatchSimulation(Simulation):
         machine.advance(self.now)
         for job in machine.jobs.values():
             job.sample.io_bytes = 0.0 if job.sample.yields else self._io_bytes(machine.share_sum - job.share_0)
+            job.sample.circumstances = self._circumstances(job, node)
         super()._tick(node)
+
+    def _circumstances(self, job: Job, node: int) -> Circumstances:
+        if node != job.home or job.sample.yields:
+            return Circumstances(is_placed_guest=job.placed and not job.left)
+        return msgspec.structs.replace(self._batch.start, is_of_placed_program=self._start_cost is not None)
 
     def _handle(self, node: int, event: BalancerEvent) -> list[Command]:
         if isinstance(event, Tick) and self._batch.shape != SINGLE:
             samples = in_subtrees(event.processes, self._batch.shape, self._roots, self.cores[node].largest_share())
             away = tuple(one for one in event.away if self._roots[one.pid] == one.pid)
             event = msgspec.structs.replace(event, processes=samples, away=away)
+        if isinstance(event, Tick):
+            are_starting = self._next > 0 and self.now - self.jobs[self._next - 1].arrived_s < PLACING_S
+            moment = NodeMoment(self.now, self.cores[node].runs.is_too_short, are_starting)
+            event = msgspec.structs.replace(event, processes=with_vetoes(event.processes, moment))
         return super()._handle(node, event)
 
     def _io_bytes(self, cpu_s: float) -> float:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from balancer.events import ProcessSample
 from balancer.reasons import NotMoved
 from balancer.subtrees import ActiveProcess, Forest, OpenChannels
+from balancer.vetoes import NodeMoment, vetoes_of
 
 _IDLE_PIDS = 1 << 20
 _IDLE_BYTES = 1e6
@@ -46,6 +47,16 @@ def in_subtrees(
     for root, members in (guests or forest.subtrees(lambda pid: pid not in found, largest_share)).items():
         for sample in (found[pid] for pid in members if pid in found):
             sample.vetoes, sample.root = (), 0 if sample.pid == root else root
+            sample.circumstances = replace(sample.circumstances, is_unproven_stage=forest.is_unproven_stage(sample.pid))
             sample.readers = forest.readers(sample.pid, members)
             sample.piped_bytes = forest.piped_bytes(sample.pid, members)
     return tuple(found.values())
+
+
+def with_vetoes(samples: Sequence[ProcessSample], moment: NodeMoment) -> tuple[ProcessSample, ...]:
+    """The samples of a node, with the first veto of each subtree."""
+    subtrees: dict[int, list[ProcessSample]] = {}
+    for sample in sorted(samples, key=lambda one: bool(one.root)):
+        subtrees.setdefault(sample.root or sample.pid, []).append(sample)
+    vetoes = {root: next(vetoes_of(members, moment), "") for root, members in subtrees.items()}
+    return tuple(replace(one, vetoes=(why,)) if (why := vetoes[one.root or one.pid]) else one for one in samples)

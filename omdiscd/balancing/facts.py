@@ -12,12 +12,14 @@ import os
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from balancer import vetoes
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
-from balancer.events import ProcessSample
+from balancer.events import Circumstances, ProcessSample
 from balancer.reasons import NotMoved
-from balancer.runs import TOO_SHORT, is_held_for_system_time
+from balancer.runs import is_held_for_system_time
 from balancer.subtrees import MEMBERS_MAX, UNPROVEN_CPU_S, ActiveProcess, Forest, OpenChannels
+from balancer.vetoes import NodeMoment
 from migrated.core.hints import Hints
 from migrated.core.refusals import listed
 from migrated.probe.status import ProcessVanished, layout_of, read_facts
@@ -55,7 +57,7 @@ from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
-from omprotocol.reason import reworded
+from omprotocol.reason import NO_REASON
 
 REASONS_FOR_S, MAX_SURVEYS, NOT_SURVEYED = surveys.REASONS_FOR_S, surveys.MAX_SURVEYS, surveys.NOT_SURVEYED
 """Public under these names since 0.1.0."""
@@ -67,18 +69,10 @@ LINKED_AFTER_S = 0.3
 """The channels of a younger process are read only if it may be moved: most such processes soon end."""
 PAUSED_BYTES = 16 << 20
 """A smaller process is not surveyed early for want of memory."""
-YOUNG_S = 2.0
-IMPORTS_S = 1.0
-"""The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
-STARTING_WORKER = NotMoved.STARTING_WORKER()
-IMPORTING = NotMoved.IMPORTING()
-IMPORTING_S, IMPORTING_READS = 2.0, 20
-"""A Python process is taken to import if it has used less CPU time, and made so many reads since its last sample."""
-PASS_S = 2.0
-"""The CPU time below which a compiler's pass or a placed job is not moved: that effort places a dozen programs."""
-PASS_OF_PLACEABLE = NotMoved.PLACED_INSTEAD()
+YOUNG_S, IMPORTS_S, STARTING_WORKER = vetoes.YOUNG_S, vetoes.IMPORTS_S, vetoes.STARTING_WORKER
+"""Public under these names since 0.2.0, as is the next."""
+IsTooShort = vetoes.IsTooShort
 CHILD_OF_GUEST = NotMoved.CHILD_OF_GUEST()
-IsTooShort = Callable[[ProcessSample, float], bool]
 
 
 class _Member(NamedTuple):
@@ -191,13 +185,13 @@ class ProcessFactsOfHere:
         own = forest.subtrees(must_stay, largest_share, self._surveys.refused())
         subtrees = [pids for root, pids in own.items() if self._guest_above(root) is None]
         subtrees += [forest.members(pid) for pid in self._guests if pid in self._sampler.processes]
-        samples = dict(busy)
+        samples, moment = dict(busy), NodeMoment(now, is_too_short, self.are_jobs_starting())
         for sample in busy.values():
             sample.is_streaming = forest.is_streaming(sample.pid)
         for pids in subtrees:
             if not busy.keys().isdisjoint(pids):
                 subtree = [member(pid) for pid in pids]
-                self._judge(subtree, is_too_short, now, is_running_out=is_running_out)
+                self._judge(subtree, moment, is_running_out=is_running_out)
                 self._join(subtree)
                 samples |= {one.entry.pid: one.sample for one in subtree}
         for pid in busy.keys() - itertools.chain(*subtrees):
@@ -278,36 +272,43 @@ class ProcessFactsOfHere:
         }
         return Forest({pid: one.parent for pid, one in everyone.items()}, active)
 
-    def _judge(
-        self, subtree: list[_Member], is_too_short: IsTooShort | None, now: float, *, is_running_out: bool
-    ) -> None:
-        """Give all members the reasons against the subtree's move.  The busy one with most CPU time stands for it."""
-        entries = [one.entry for one in subtree]
-        main = max(subtree, key=lambda one: (not one.sample.is_idle, one.entry.cpu_s))
+    def _judge(self, subtree: list[_Member], moment: NodeMoment, *, is_running_out: bool) -> None:
+        """Give all members the reasons against the subtree's move: the balancer's first veto, or else the survey's."""
+        entries, samples = [one.entry for one in subtree], [one.sample for one in subtree]
+        main = subtree[vetoes.index_of_main(samples)]
+        for one in subtree:
+            one.sample.circumstances = self._circumstances(one, moment, is_main=one is main, is_root=one is subtree[0])
         is_own = bool(main.sample.program)
         is_at_risk = is_running_out and is_own and any(entry.rss_bytes >= PAUSED_BYTES for entry in entries)
-        rest = next(filter(None, (self._rest(one, now) for one in subtree)), "")
-        if is_own and len(entries) > 1 and any(map(self._channels.is_renewing_memory, entries)):
-            rest = rest or NotMoved.NEW_SHARED_MEMORY()
-        wait = rest or ("" if is_at_risk else self._too_early(*main, is_too_short, now))
-        if is_own and not (wait or is_at_risk) and self.forest.is_unproven_stage(entries[0].pid):
-            wait = NotMoved.STARTING_STAGE()
-        vetoes: tuple[str, ...] = ()
+        wait = next(vetoes.vetoes_of(samples, moment, is_at_risk=is_at_risk), "")
+        refusals: tuple[str, ...] = ()
         exempt = ""
         if not self.is_guest(entries[0].pid) and (is_at_risk or not wait):
-            vetoes, servers, *_ = self._surveys.of(entries, is_urgent=is_at_risk)
+            refusals, servers, *_ = self._surveys.of(entries, is_urgent=is_at_risk)
             clients = (one for one in subtree if servers.get(one.entry.pid))
             exempt = max((self._exempt(one.entry, one.names, servers[one.entry.pid]) for one in clients), default="")
-        is_compiler = not (wait or vetoes) and self._is_placeable_compiler(main.entry, main.sample)
-        has_consent = not (wait or vetoes) and is_own and is_wide(main.entry.pid)
-        for _, sample, *_ in subtree:
-            sample.vetoes, sample.exempt = (wait,) if wait else vetoes, sample.exempt or exempt
-            sample.is_freezable = is_at_risk and not (vetoes or exempt)
+        is_compiler = not (wait or refusals) and self._is_placeable_compiler(main.entry, main.sample)
+        has_consent = not (wait or refusals) and is_own and is_wide(main.entry.pid)
+        for sample in samples:
+            sample.vetoes, sample.exempt = (wait,) if wait else refusals, sample.exempt or exempt
+            sample.is_freezable = is_at_risk and not (refusals or exempt)
             sample.is_placeable_compiler, sample.is_wide = is_compiler, has_consent
 
-    def _rest(self, member: _Member, now: float) -> str:
-        pid, start_ticks, _ = member.entry.key
-        return self._failed.veto(pid, now) or self._recalls.rest(pid, start_ticks, now, member.sample.program)
+    def _circumstances(self, member: _Member, moment: NodeMoment, *, is_main: bool, is_root: bool) -> Circumstances:
+        entry, sample, names, arguments = member
+        is_starting = is_main and vetoes.may_be_starting(sample, moment)
+        is_placed = is_starting and self._is_of_placed_program(entry, sample)
+        imports = is_starting and any(profile_of(name).imports_modules for name in names)
+        return Circumstances(
+            failed_move=self._failed.veto(entry.pid, moment.now),
+            recall=self._recalls.rest(entry.pid, entry.start_ticks, moment.now, sample.program),
+            renews_shared_memory=self._channels.is_renewing_memory(entry),
+            lacks_semaphores=is_starting and is_worker_without_semaphores(entry.pid, arguments),
+            module_reads=entry.traffic.last_reads if imports else 0,
+            is_unproven_stage=is_root and self.forest.is_unproven_stage(entry.pid),
+            is_of_placed_program=is_placed and bool(sample.program),
+            is_placed_guest=is_placed and not sample.program,
+        )
 
     def _join(self, subtree: list[_Member]) -> None:
         """Note in the samples what belongs together."""
@@ -339,43 +340,18 @@ class ProcessFactsOfHere:
         guest = next((one for one in guests if one.pid == pid), None)
         if guest is None and guest_group(pid) is not None:
             return [CHILD_OF_GUEST], ""
-        entry = Sampler().look_at(pid, now) if guest is None else None
-        found, cure = list[str](), ""
         if guest is None and reasons is None:
             reasons = self._surveys.reasons_if_quick(pid, now)
-        if guest is None and reasons:
-            found, cure = [line := listed(reasons)], line.advice
-        elif failure := self._failed.veto(pid, now):
-            found = [failure]
+        surveyed = listed(reasons) if guest is None and reasons else NO_REASON
         rules = self._rules(pid) if guest is None else _rules_from_hints(guest.hints)
-        if rules is not None and rules.lock:
-            found.append(LOCKED)
-        names = program_names(pid, entry.command) if entry is not None else set()
-        if entry is not None and (exempt := self._exempt(entry, names, DesktopClients().server_of(pid))):
-            found.append(reworded(exempt, f"the balancer leaves it alone because {exempt}"))
-            cure = cure or remedy_for(exempt, entry.uid)
-        if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
-            found.append(rest)
-        return found, cure
-
-    def _too_early(
-        self,
-        entry: Seen,
-        sample: ProcessSample,
-        names: set[str],
-        arguments: list[bytes],
-        is_too_short: IsTooShort | None,
-        now: float,
-    ) -> str:
-        """Why a young process is not worth a move yet; empty if it may be."""
-        if sample.program and sample.age_s < YOUNG_S and is_too_short and is_too_short(sample, now):
-            return TOO_SHORT
-        if entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
-            return STARTING_WORKER
-        if sample.program and sample.recent_tasks is None and not sample.is_streaming and _is_importing(entry, names):
-            return IMPORTING
-        is_spared = entry.cpu_s < PASS_S and (self._guest_above(entry.pid) is not None or self.are_jobs_starting())
-        return PASS_OF_PLACEABLE if is_spared and self._is_of_placed_program(entry, sample) else ""
+        sample = ProcessSample(pid, 0, 0.0, 0.0, 0.0, locked=rules is not None and rules.lock)
+        recall, cure = "", surveyed.advice
+        if guest is None and (entry := Sampler().look_at(pid, now)) is not None:
+            sample.exempt = self._exempt(entry, program_names(pid, entry.command), DesktopClients().server_of(pid))
+            recall = self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))
+            cure = cure or (sample.exempt and remedy_for(sample.exempt, entry.uid))
+        sample.circumstances = Circumstances(self._failed.veto(pid, now), recall)
+        return vetoes.obstacles_of(sample, surveyed, NodeMoment(now)), cure
 
     def _is_placeable_compiler(self, entry: Seen, sample: ProcessSample) -> bool:
         return any(map(_runs_compiler, (entry.pid, entry.parent))) and self._is_of_placed_program(entry, sample)
@@ -450,11 +426,6 @@ def _runs_compiler(pid: int) -> bool:
         return profile_of(os.readlink(f"/proc/{pid}/exe")).is_driver
     except OSError:  # it has ended
         return False
-
-
-def _is_importing(entry: Seen, names: set[str]) -> bool:
-    is_reading = entry.cpu_s < IMPORTING_S and entry.traffic.last_reads >= IMPORTING_READS
-    return is_reading and any(profile_of(name).imports_modules for name in names)
 
 
 def _program(pid: int) -> Hashable | None:

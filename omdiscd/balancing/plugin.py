@@ -41,6 +41,7 @@ from balancer.node import BalancerCore
 from balancer.reasons import NotMoved
 from balancer.settings import Settings
 from balancer.starts.slots import slowness_of
+from balancer.vetoes import PLACING_S
 from migrated.probe.status import ProcessVanished
 from migrated.survey.check import inherited_reasons
 from omdiscd.admin import process_facts
@@ -84,7 +85,6 @@ NEW_CROWD_S = node_core.NEW_CROWD_S
 """Public under this name since 0.1.0."""
 SUCCESSOR_S = 0.02
 """The delay of a tick after an exit, in which make or xargs starts the next job."""
-PLACING_S = 3.0
 SLOWEST_PACE = 5
 ASK_S = scaled(1.0)
 PLACE_LEASE_S = scaled(10.0)

@@ -6,8 +6,8 @@ import enum
 from typing import Final
 
 from omprotocol.catalog import Catalog
-from omprotocol.no_remedy import NOT_NEEDED
 from omprotocol.errors import MosixError
+from omprotocol.no_remedy import NOT_NEEDED
 from omprotocol.reason import Reason
 
 

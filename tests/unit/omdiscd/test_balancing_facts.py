@@ -23,6 +23,7 @@ import pytest
 
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
+from balancer.vetoes import IMPORTING, PASS_OF_PLACEABLE
 from migrated.core.hints import Hints
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.service import AdminService
@@ -260,7 +261,7 @@ def test_a_short_placed_job_stays_on_its_host(bench, is_placed: bool, cpu_s: flo
     bench.facts.new_guests()
     bench.sweep[:] = [dataclasses.replace(JOB, cpu_s=cpu_s)]
     (sample,) = bench.facts.sample(0.0, 1, (2, 3))
-    assert sample.vetoes == ((facts_module.PASS_OF_PLACEABLE,) if stays else ())
+    assert sample.vetoes == ((PASS_OF_PLACEABLE,) if stays else ())
 
 
 @pytest.mark.parametrize("environment", [{}, {"OPENMOSIX_WIDE": "4,2,1"}])
@@ -377,7 +378,7 @@ def test_python_stays_while_it_imports(bench, monkeypatch, name: str, cpu_s: flo
     monkeypatch.setattr(facts_module, "program_names", lambda pid, command: {name})
     bench.sweep[:] = [dataclasses.replace(JOB, cpu_s=cpu_s, traffic=Traffic(last_reads=reads))]
     (sample,) = bench.facts.sample(0.0, 1, (2, 3))
-    assert sample.vetoes == ((facts_module.IMPORTING,) if stays else ())
+    assert sample.vetoes == ((IMPORTING,) if stays else ())
 
 
 def test_a_lock_is_obeyed(bench: SimpleNamespace) -> None:
