@@ -10,18 +10,23 @@ from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, ReleaseLease, StartMove
 from balancer.facts import MoveTo, ProcessFacts
 from balancer.leases import LEASE_S, LeaseAsk
+from balancer.links import HOME_BYTES_PER_S
 from balancer.memory import GROWING_PER_S, room_needed
 from balancer.outgoing import Outgoing
 from balancer.processes import TrackedProcess
 from balancer.ring import MoveOutcome
+from balancer.sent_share import SentShare
 
 LANDED_S = 3.0
 """Seconds after a successful move until its lease is released.
 
 By then the target has counted the guest; a guest that exits sooner is never sampled and would leave its lease unused.
 """
-_NARROW_CPUS, _WIDTH_MAX = 4, 4
-"""The cost of a small move is mostly CPU time, so a wider node has more memory in transit.  The link does not grow."""
+LINK_QUEUE_S = 2.0
+"""No move starts while those in progress need the link for longer than this.
+
+That keeps the link busy while some of them dump or restore, and bounds the time for which they delay each other.
+"""
 
 
 class Departures:
@@ -34,6 +39,7 @@ class Departures:
         self._tracked: dict[
             int, TrackedProcess
         ] = {}  # of the moving processes, which drop out of the samples while frozen
+        self._sent = SentShare()
         self._backoff_until = 0.0
         self._due_releases: list[tuple[float, ReleaseLease]] = []
 
@@ -44,15 +50,23 @@ class Departures:
     def is_full(self) -> bool:
         """True while no further move may start: a lease request is open, or the moves in progress reach the limits.
 
+        As far as the link allows, there is one move for each processor.  A node with few has more if they are small.
         Urgent moves go one at a time, since a process cannot be paused between the start of its move and the freeze.
         """
         if self._asking is not None or any(out.is_urgent for out in self._moving.values()):
             return True
-        limits, cpus = self._core.settings.limits, self._core.settings.cpus
+        if sum(map(self._link_s, self._moving.values())) > LINK_QUEUE_S:
+            return True
+        limits, cost = self._core.settings.limits, self._core.move_cost
+        if len(self._moving) < self._core.settings.cpus:
+            return False
         under_way = sum(out.process.rss_bytes for out in self._moving.values())
-        sending_s = under_way * self._core.move_cost.s_per_byte + self._core.move_cost.transfer_s(under_way)
-        width = min(max(1.0, cpus / _NARROW_CPUS), _WIDTH_MAX)
-        return len(self._moving) >= max(limits.moves_at_once, cpus) or sending_s > limits.sending_s * width
+        sending_s = under_way * cost.s_per_byte + cost.transfer_s(under_way)
+        return len(self._moving) >= limits.moves_at_once or sending_s > limits.sending_s
+
+    def _link_s(self, out: Outgoing) -> float:
+        share = self._sent.of(out.program, is_first=out.is_first)
+        return share * out.process.rss_bytes / (self._core.peers.links.of(out.asked).bytes_per_s or HOME_BYTES_PER_S)
 
     def may_begin(self, now: float) -> bool:
         """True when a decision may send another process away now."""
@@ -129,6 +143,10 @@ class Departures:
         if out is not None:
             self._core.ring.note(out.move, _outcome(event))
         if event.ok:
+            if out is not None and event.size_bytes > 0 and out.process.rss_bytes > 0:
+                self._sent.learn(
+                    out.program, event.node, event.size_bytes / out.process.rss_bytes, is_first=out.is_first
+                )
             self._due_releases += [(now + LANDED_S, command) for command in release]
             return []
         self._backoff_until = now + self._core.settings.rest_after_refusal_s
@@ -196,7 +214,9 @@ class Departures:
         process = out.process
         self._moving[process.pid] = out
         members = self._core.processes.subtree(process.pid)
-        self._tracked[process.pid] = max(members, key=lambda one: one.cpu_s)
+        main = self._tracked[process.pid] = max(members, key=lambda one: one.cpu_s)
+        out.program = main.sample.program if main.sample is not None else ""
+        out.is_first = self._sent.is_first(out.program, node)
         is_growing = sum(one.recent_growth_per_s() for one in members) >= GROWING_PER_S
         out.is_urgent = is_growing and (any(one.held_until for one in members) or not self._core.has_memory())
         for tracked in members:

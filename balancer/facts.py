@@ -108,8 +108,8 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     near_best: float = 0.05  # targets within this share of the best are equally good
     near_best_floor: float = 0.01
     stale_s: float = 30.0  # older entries are not used
-    moves_at_once: int = 6  # concurrent moves from one node
-    sending_s: float = 0.5  # no new move starts while the memory in transit takes longer than this to send
+    moves_at_once: int = 6  # concurrent moves from a node with fewer processors than this
+    sending_s: float = 0.5  # beyond one move for each processor, the memory in transit must take less than this
     tries: int = 3  # targets asked for a lease in one decision
     place_tries: int = 6  # the same for a new program
     residence_s: float = 1.0

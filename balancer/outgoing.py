@@ -12,9 +12,11 @@ class Outgoing:
         "ask_id",
         "asked",
         "asked_at",
+        "is_first",
         "is_urgent",
         "move",
         "process",
+        "program",
         "refusals",
         "started_at",
         "waiting",
@@ -26,6 +28,7 @@ class Outgoing:
         self.waiting = list(move.targets)
         self.refusals: list[str] = []
         self.is_urgent = False  # see `StartMove`
+        self.program, self.is_first = "", True  # see `SentShare`
         self.asked = 0
         self.ask_id = 0
         self.asked_at = now
