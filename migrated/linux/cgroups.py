@@ -85,10 +85,24 @@ def _enter_scopes() -> None:
     shims, guests = systemd_scopes.new_names()
     with systemd_scopes.start_shims_scope(shims, _own_slice()) as holder:
         for path in _scope_paths(holder.pid, shims):
-            _move(0, os.path.join(path, _SHIMS))
+            _move(0, leaf := os.path.join(path, _SHIMS))
+            spare_from_oomd(leaf)
     _holders.append(systemd_scopes.start_guests_scope(guests, shims))
     for path in _scope_paths(_holders[-1].pid, guests):
         _move(_holders[-1].pid, os.path.join(path, "holder"))
+
+
+def spare_from_oomd(path: str) -> None:
+    """Have systemd-oomd kill this group only if there is no other, since a killed home shim loses its job.
+
+    ManagedOOMPreference=avoid would set this attribute on the scope, but only leaf groups are candidates, and they do
+    not inherit it.  Sources: systemd.resource-control(5), systemd-oomd.service(8).  Raises OSError.
+    """
+    try:
+        os.setxattr(path, "user.oomd_avoid", b"1")
+    except OSError as error:
+        if error.errno not in (errno.EOPNOTSUPP, errno.EPERM, errno.EACCES):  # version 1, or a container
+            raise
 
 
 def _own_slice() -> str:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
 import signal
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from migrated.linux import cgroup_limits, guest_cgroup, systemd_scopes
+from migrated.linux import cgroup_limits, cgroups, guest_cgroup, systemd_scopes
 from migrated.linux.cgroup_limits import MEMORY_SHARE, TASKS_LIMIT, GuestLimits, JobLimits
 from migrated.linux.cgroups import Group, find_groups, groups_of, jail_parent
 from omprotocol.errors import MosixError
@@ -106,3 +108,22 @@ def test_a_guest_in_the_groups_of_an_earlier_daemon_is_found_and_ended(run_label
         finally:
             guest.kill()
     elsewhere.rmdir()
+
+
+def test_systemd_oomd_is_told_to_avoid_the_leaf_group_of_the_shims(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only systemd is left out.  The groups are real."""
+    groups = [group for group in cgroups.groups_of() if group.version == 2 or "name=systemd" in group.controllers]
+    scopes = [os.path.join(group.path, f"oomd-test-{secrets.token_hex(4)}") for group in groups]
+    holder = contextlib.nullcontext(SimpleNamespace(pid=0))
+    monkeypatch.setattr(systemd_scopes, "has_systemd", lambda: True)
+    monkeypatch.setattr(systemd_scopes, "start_shims_scope", lambda *_: holder)
+    monkeypatch.setattr(systemd_scopes, "start_guests_scope", lambda *_: holder.enter_result)
+    monkeypatch.setattr(cgroups, "_holders", [])
+    monkeypatch.setattr(cgroups, "_scope_paths", lambda _pid, name: scopes if "shims" in name else [])
+    monkeypatch.setattr(cgroups, "_move", lambda _pid, path: os.makedirs(path))
+    try:
+        cgroups.leave_service()
+        assert groups[0].version == 2
+        assert os.getxattr(os.path.join(scopes[0], "shims"), "user.oomd_avoid") == b"1"
+    finally:
+        assert all(cgroups.remove_group(scope, 60.0) for scope in scopes)
