@@ -51,7 +51,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     home: int
     cpu_s: float  # CPU seconds on this node's CPUs, of its whole life as far as known
     run_delay_s: float
-    rss_bytes: float
+    rss_bytes: float  # with what is swapped out, which a move has to copy too
     age_s: float = 0.0  # since it started on this node or arrived here
     io_calls: float = 0.0
     io_bytes: float = 0.0

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_threads
-from migrated.probe.status import ProcessVanished, children_or_empty, read_schedstat, stat_fields
+from migrated.probe.status import ProcessVanished, children_or_empty, read_schedstat, stat_fields, swapped_bytes
 from migrated.wire.messages import UsageReport
 
 _CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
@@ -20,14 +20,15 @@ _IDS_MAX, _THREADS_MAX = 1024, 64
 
 
 def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
-    """CPU time and resident memory of the process `pid` on this machine; zero if it is gone.
+    """CPU time and memory of the process `pid` on this machine; zero if it is gone.
 
     `members`: for each descendant, its PID in the jail -> its PID on this machine.
     """
     cpu_s, rss_bytes = _use(pid)
     uses = {inner: _use(outer) for inner, outer in members.items()}
     run_delay_s = sum(map(_run_delay_s, [pid, *members.values()][:_THREADS_MAX]))
-    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=run_delay_s, members=uses)
+    swap_bytes = sum(map(swapped_bytes, [pid, *members.values()][:_THREADS_MAX]))
+    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=run_delay_s, members=uses, swap_bytes=swap_bytes)
 
 
 def ids_of(pids: Iterable[int]) -> set[int]:

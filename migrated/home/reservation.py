@@ -64,7 +64,7 @@ def reserve(
             pid=facts.pid,
             uid=facts.uid,
             command=facts.comm,
-            rss_bytes=facts.rss_bytes,
+            rss_bytes=facts.memory_bytes,
             hints=hints,
             streamed=streamed,
             may_precopy=may_precopy,

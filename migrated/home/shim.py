@@ -234,6 +234,7 @@ class HomeShim:
             command=facts.comm if facts is not None else home.record.command,
             cpu_s=home.description.usage.cpu_s,
             rss_bytes=home.description.usage.rss_bytes,
+            swap_bytes=home.description.usage.swap_bytes,
             run_delay_s=home.description.usage.run_delay_s,
             member_uses=home.description.usage.members,
             shim_pid=os.getpid(),

@@ -86,7 +86,7 @@ def page_table_reasons(pids: Collection[int], tracked: Tracked | None = None) ->
 def quick_page_table_reasons(tree: Survey) -> list[Reason]:
     """Like `page_table_reasons`, for surveys that are frequent.  A large tree is only checked when it is to move."""
     facts = [one.facts for one in tree.all_processes]
-    is_quick = sum(one.rss_bytes for one in facts) <= _QUICK_BYTES
+    is_quick = sum(one.memory_bytes for one in facts) <= _QUICK_BYTES
     return page_table_reasons([one.pid for one in facts]) if is_quick else []
 
 

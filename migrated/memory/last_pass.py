@@ -71,12 +71,12 @@ class LastPass:
     def start_early(self) -> None:
         """Have the large mappings of a single process without pre-copy sent during the dump.
 
-        CRIU changes only executable memory, and only temporarily.  Mappings far larger than the resident size are
+        CRIU changes only executable memory, and only temporarily.  Mappings far larger than the memory in use are
         skipped, since walking their page tables would prolong the freeze.
         """
         if len(self._pids) == 1 and not self.unscanned():
             ((name, pid),) = self._pids.items()
-            areas, room = [], 2 * read_facts(pid).rss_bytes
+            areas, room = [], 2 * read_facts(pid).memory_bytes
             for start, length in extents(one for one in read_layout(pid) if is_plain(one) and one.flags == "rw-p"):
                 if _EARLY_BYTES <= length <= room:
                     areas.append((start, length))

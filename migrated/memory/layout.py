@@ -28,7 +28,7 @@ def can_be_streamed(tree: Iterable[ProcessStatus]) -> bool:
 
 def is_small(tree: Iterable[ProcessStatus]) -> bool:
     """Whether a tree is certainly too small for pre-copy."""
-    return sum(facts.rss_bytes for facts in tree) < policy.SMALL_BYTES
+    return sum(facts.memory_bytes for facts in tree) < policy.SMALL_BYTES
 
 
 def inspect_memory(pids: Mapping[int, int]) -> MemoryLayout:
@@ -45,7 +45,7 @@ def inspect_memory(pids: Mapping[int, int]) -> MemoryLayout:
     used_bytes = 0
     for name, facts in tree.items():
         with contextlib.suppress(ProcessGone, OSError):  # it has ended
-            if facts.rss_bytes >= policy.AREA_BYTES and not is_32_bit(facts.pid) and (found := _areas(facts.pid)):
+            if facts.memory_bytes >= policy.AREA_BYTES and not is_32_bit(facts.pid) and (found := _areas(facts.pid)):
                 layout.areas[name] = list(found)
                 used_bytes += sum(found.values())
     if used_bytes < policy.SMALL_BYTES:

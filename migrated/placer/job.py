@@ -217,6 +217,7 @@ class JobAtHome:
             cpu_s=home.description.usage.cpu_s + sum(cpu_s for cpu_s, _ in home.description.usage.members.values()),
             rss_bytes=home.description.usage.rss_bytes
             + sum(rss_bytes for _, rss_bytes in home.description.usage.members.values()),
+            swap_bytes=home.description.usage.swap_bytes,
             run_delay_s=home.description.usage.run_delay_s,
             shim_pid=os.getpid(),
             protocol=PROTOCOL,

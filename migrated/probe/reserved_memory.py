@@ -27,7 +27,7 @@ def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) ->
     for pid in pids:
         with contextlib.suppress(ProcessVanished):
             processes.append(read_facts(pid))
-    used_bytes = sum(facts.rss_bytes for facts in processes)
+    used_bytes = sum(facts.memory_bytes for facts in processes)
     allowed_bytes = limit_bytes + 2 * used_bytes
     if sum(facts.size_bytes for facts in processes) <= allowed_bytes:
         return NO_REASON

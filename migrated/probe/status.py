@@ -86,6 +86,12 @@ class ProcessStatus(msgspec.Struct, frozen=True):
     policy: int
     cpu_ticks: int
     kernel_thread: bool
+    swap_bytes: int = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """What a move has to copy, and its target to hold: the resident memory, and what is swapped out."""
+        return self.rss_bytes + self.swap_bytes
 
     @property
     def uid(self) -> int:
@@ -175,7 +181,16 @@ def read_facts(pid: int) -> ProcessStatus:
         policy=int(fields[38]),
         cpu_ticks=int(fields[11]) + int(fields[12]),
         kernel_thread="VmSize" not in status and fields[0] not in "ZX",
+        swap_bytes=_kilobytes(status.get("VmSwap", "0 kB")),
     )
+
+
+def swapped_bytes(pid: int) -> int:
+    """The private memory of a process that is swapped out; 0 if it is gone."""
+    try:
+        return _kilobytes(status_field(pid, "VmSwap") or "0 kB")
+    except (FileNotFoundError, ProcessLookupError):
+        return 0
 
 
 def foreign_tracer(tid: int, tracer: int) -> int:

@@ -307,6 +307,12 @@ class UsageReport(Message, tag="Usage"):
     members: dict[int, tuple[float, int]] = {}
     threads: list[int] = []
     last_id: int = 0
+    swap_bytes: int = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """The root's resident memory, and what is swapped out of the whole tree."""
+        return self.rss_bytes + self.swap_bytes
 
 
 class NextIds(Message, tag="NextIds"):

@@ -186,6 +186,7 @@ class ShimStatus(msgspec.Struct):
     outlook: LossOutlook = LossOutlook()
     locks: LockUse | None = None
     failed_recall: str = ""
+    swap_bytes: int = 0
 
 
 class NoResult(msgspec.Struct, frozen=True):

@@ -76,6 +76,8 @@ class Usage:
     """For the root of a tree: the CPU seconds and resident bytes of the others, by PID."""
     failed_recall: str = ""
     """If it waits for a recall that has failed so far: the sentence that says why."""
+    swap_bytes: int = 0
+    """What its host has swapped out of its tree."""
 
     @property
     def has_slow_queue(self) -> bool:

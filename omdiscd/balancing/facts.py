@@ -22,7 +22,7 @@ from balancer.subtrees import MEMBERS_MAX, UNPROVEN_CPU_S, ActiveProcess, Forest
 from balancer.vetoes import NodeMoment
 from migrated.core.hints import Hints
 from migrated.core.refusals import listed
-from migrated.probe.status import ProcessVanished, layout_of, read_facts
+from migrated.probe.status import ProcessVanished, layout_of, read_facts, swapped_bytes
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import surveys
@@ -382,7 +382,7 @@ class ProcessFactsOfHere:
             home=guest.home if guest is not None else own_node,
             cpu_s=entry.cpu_s,
             run_delay_s=entry.run_delay_s,
-            rss_bytes=self._held.get(entry.pid, float(entry.rss_bytes)),
+            rss_bytes=self._held.get(entry.pid, float(entry.rss_bytes)) + swapped_bytes(entry.pid),
             age_s=age_s(entry, uptime),
             io_calls=entry.traffic.calls,
             io_bytes=entry.traffic.size_bytes,

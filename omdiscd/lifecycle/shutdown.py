@@ -136,5 +136,5 @@ def _copying_s(guests: list[GuestRecord]) -> float:
     total_bytes = 0
     for guest in guests:
         with contextlib.suppress(ProcessVanished):  # it is arriving, or has just left
-            total_bytes += read_facts(guest.host_pid).rss_bytes
+            total_bytes += read_facts(guest.host_pid).memory_bytes
     return min(total_bytes / _SLOWEST_BYTES_PER_S, _LONGEST_COPY_S)

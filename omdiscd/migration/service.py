@@ -270,7 +270,7 @@ class Migration:
             return None
         others = status.member_uses if root == pid else {}
         state = status.waiting, status.kept_for_s, status.outlook
-        usage = Usage(*used, *state, bool(others), status.locks, others, status.failed_recall)
+        usage = Usage(*used, *state, bool(others), status.locks, others, status.failed_recall, status.swap_bytes)
         self.on_usage(pid, usage)
         return usage
 
@@ -382,7 +382,7 @@ class Migration:
     async def _recall_for_memory(self, pid: int, progress: Progress) -> Mapping[str, Any]:
         """All guests of a host ask at once, and home may have room for only some of them."""
         usage = await self.usage(pid)
-        with self._reserving(self._node.number, _OfferedJob(pid, usage.rss_bytes if usage else 0)):
+        with self._reserving(self._node.number, _OfferedJob(pid, usage.rss_bytes + usage.swap_bytes if usage else 0)):
             report = await self.move(pid, "home", progress)
         if self._memory is not None:
             self._memory.arrived(self._node.number, pid)

@@ -60,8 +60,8 @@ class FromOriginal:
             if session.streamed:
                 await home.request.cancellation.during(self._until_connected(last_pass, session, dispatcher))
             streamed_bytes = await until_at_barrier(home, session, dispatcher, last_pass.planned_bytes)
-        resident_bytes = sum(one.facts.rss_bytes for one in home.tree.all_processes)
-        return session.link.bytes_sent + (streamed_bytes or resident_bytes)
+        memory_bytes = sum(one.facts.memory_bytes for one in home.tree.all_processes)
+        return session.link.bytes_sent + (streamed_bytes or memory_bytes)
 
     async def _until_connected(self, last_pass: LastPass, session: HostSession, dispatcher: HomeDispatcher) -> None:
         try:
@@ -107,7 +107,7 @@ class FromHost:
             await session.link.send(prepare)
             await send_images(session.link, move.images)
             streamed_bytes = await until_at_barrier(home, session, dispatcher, dumped.memory_bytes)
-        return sum(map(len, move.images.values())) + (streamed_bytes or home.description.usage.rss_bytes)
+        return sum(map(len, move.images.values())) + (streamed_bytes or home.description.usage.memory_bytes)
 
 
 async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:

@@ -30,7 +30,7 @@ class JobDescription(msgspec.Struct):
     @property
     def rss_bytes(self) -> int:
         """The tree's memory, by the survey or the host's report, whichever is more."""
-        return max(self.usage.rss_bytes, sum(one.facts.rss_bytes for one in self.tree.all_processes))
+        return max(self.usage.memory_bytes, sum(one.facts.memory_bytes for one in self.tree.all_processes))
 
     def forget(self, pid: int) -> None:
         """This descendant has ended."""

@@ -70,7 +70,7 @@ def check_first_point(home: HomeState) -> None:
 def _save(home: HomeState, session: HostSession, freezer: Freezer) -> SavedTree:
     processes = home.tree.all_processes
     pids = [one.facts.pid for one in processes]
-    is_large = sum(one.facts.rss_bytes for one in processes) > FIRST_POINT_BYTES_MAX
+    is_large = sum(one.facts.memory_bytes for one in processes) > FIRST_POINT_BYTES_MAX
     shares_with_parent = home.worker.shares_semaphores or home.tree.dormant or home.tree.dormant_memory
     if is_large or home.tree.zombies or home.description.stopped_in_image or shares_with_parent:
         raise NoPoint(WhyLost.NO_POINT_YET())

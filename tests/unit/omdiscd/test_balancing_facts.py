@@ -207,6 +207,11 @@ def test_a_local_job_is_reported_with_its_usage(bench: SimpleNamespace) -> None:
     assert (sample.io_calls, sample.io_bytes) == (7, 900)
 
 
+def test_swapped_memory_counts_towards_the_size(bench: SimpleNamespace, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(facts_module, "swapped_bytes", lambda pid: 1 << 30)
+    assert bench.facts.sample(0.0, 1, (2, 3))[0].rss_bytes == JOB.rss_bytes + (1 << 30)
+
+
 def test_a_copy_is_no_load_before_it_is_a_guest(bench: SimpleNamespace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(facts_module, "uptime_s", lambda: 1.0)
     bench.sweep.append(dataclasses.replace(JOB, pid=51, parent=7))
