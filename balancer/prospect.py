@@ -87,12 +87,14 @@ class Prospect:
         own, limits = view.own, view.limits
         self._view, self._process = view, process
         self._share = min(1.0, own.cpus / max(1.0, own.load))
+        self._widens_job = process.is_wide and any(map(_is_idle, view.peers))
+        """Whether the process has its user's consent to spread, and could get an idle processor."""
         self.saved = relief(own, process, view.nodes)
         self._to_home = view.link_to(process.home) if process.home != own.node else LAN
         if process.remaining_s is None:
             self.life_s = max(limits.least_life_s, process.cpu_s)
             lasting = lasting_s(process, own, limits)
-            if process.is_wide and any(map(_is_idle, view.peers)):
+            if self._widens_job:
                 self.life_s = max(self.life_s, _work_from_pool_s(process, self._share))
                 # Any overload is an imbalance then.
                 imbalance_s = max(own.steady_s, own.crowded_s if process.rss_bytes < _CHEAP_BYTES else 0.0)
@@ -142,7 +144,8 @@ class Prospect:
         if process.remaining_s is not None:
             return if_known
         if_guessed = view.limits.kappa * cost_s
-        if process.is_wide:
+        # A pool's queue already evens out the work between busy nodes.
+        if self._widens_job or (process.is_wide and process.pool_workers == 1):
             least = max(view.limits.known_kappa * cost_s, view.limits.kappa * self._cost_of(_SMALL_BYTES, model))
             return min(if_guessed, max(if_known, least))
         return if_guessed

@@ -112,6 +112,14 @@ def test_a_worker_that_would_take_over_tasks_of_its_siblings_moves_sooner(
     assert isinstance(choose(view(*pool, peers=(peer(2, peer_load),), steady_s=4 * cpu_s), 1), MoveTo) == moves
 
 
+@pytest.mark.parametrize(("cpu_s", "pool_workers", "moves"), [(3.5, 1, True), (3.5, 3, False), (8.0, 3, True)])
+def test_a_large_worker_of_a_pool_is_slow_to_leave_for_a_busy_node(
+    cpu_s: float, pool_workers: int, moves: bool
+) -> None:
+    pool = (process(pid, cpu_s=cpu_s, rss_bytes=300e6, is_wide=True, pool_workers=pool_workers) for pid in range(3))
+    assert isinstance(choose(view(*pool, peers=(peer(2, 1.0),), steady_s=3 * cpu_s), 1), MoveTo) == moves
+
+
 @pytest.mark.parametrize(
     ("cpu_s", "soon_bytes", "moves"), [(0.3, 200e6, False), (0.3, 0, True), (0.3, 500e6, True), (1.5, 200e6, True)]
 )
