@@ -134,7 +134,7 @@ def change_attributes(tid: int, present: Attributes, wanted: Attributes) -> None
     """Apply those of the attributes `wanted` that differ from `present`, except the personality.  Needs root."""
     if wanted.processors != present.processors:
         with contextlib.suppress(OSError):
-            os.sched_setaffinity(tid, wanted.processors or range(os.cpu_count() or 1))
+            os.sched_setaffinity(tid, wanted.processors or range(os.sysconf("SC_NPROCESSORS_CONF")))
     if wanted.policy != present.policy:
         with contextlib.suppress(OSError):
             os.sched_setscheduler(tid, wanted.policy, os.sched_param(0))
