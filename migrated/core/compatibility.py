@@ -51,6 +51,8 @@ SYNC_REVISION: Final = 10
 """The first revision that answers a SyncRequest."""
 COMPRESSION_REVISION: Final = 10
 """The first revision that takes compressed records in a page stream."""
+LOOKUPS_REVISION: Final = 10
+"""The first revision that connects a placed job to a name service."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -1,7 +1,8 @@
 """Dormant memory: shared mappings that stay at home, and the placeholders that a body has instead.  Pure.
 
 A placeholder maps an empty memfd with the protection and offset of the real mapping, so any access to it faults.  Its
-name has the number of the real memory, and survives forks, later moves and recovery points.
+name has the number of the real memory, and survives forks, later moves and recovery points.  The placeholder
+of a cache of nscd has a first page, which tells the C library to ask the daemon instead.
 """
 
 from __future__ import annotations

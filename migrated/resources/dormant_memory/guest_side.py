@@ -17,6 +17,7 @@ from migrated.core.dormant_memory import PLACEHOLDER_PREFIX, placeholder_number
 from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.syscall_table import TABLE, numbers_of
+from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.call_addresses import nested_addresses
 from migrated.probe.maps import as_process_gone, maps_lines, read_status
@@ -36,6 +37,7 @@ class GuestDormantMemory(GuestSide):
         super().__init__(guest, arrival)
         section = arrival.prepare.section(DormantRanges)
         self._labels = dict(enumerate(section.dormant_labels))
+        self._pages = section.dormant_pages
         self._watched: Sequence[Run] = ()
         """Empty while only CRIU's code runs in the tree."""
         self._needless = NeedlessCalls()
@@ -47,6 +49,11 @@ class GuestDormantMemory(GuestSide):
         self._watched = arrival.needs.watched_memory
         if self._watched and arrival.is_confined:
             raise ValueError("the shared memory of a process with a seccomp filter cannot be watched")
+        for pid in arrival.host_pids.values() if self._pages else ():
+            for line in maps_lines(pid, PLACEHOLDER_PREFIX):
+                if (number := placeholder_number(line.name)) in self._pages:
+                    with open(f"/proc/{pid}/map_files/{line.map_file}", "r+b") as placeholder:
+                        placeholder.write(self._pages[number][:PAGE_BYTES])
 
     def resume(self) -> None:
         self._needless.is_counting = True

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from migrated.core.compatibility import DORMANT_MEMORY_REVISION
 from migrated.core.dormant_memory import DormantMapping, DormantMemory, placeholder_number
+from migrated.core.name_services import as_if_collecting, is_nscd_cache
 from migrated.core.page_runs import union
 from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES, Call
@@ -32,6 +33,7 @@ class HomeDormantMemory(HomeSide):
         self._mappings: Sequence[DormantMapping] = ()
         self._fds: dict[DormantMemory, int] = {}
         """The shim's descriptors, in the order of the placeholders' numbers."""
+        self._pages: dict[int, bytes] = {}
         self._held = contextlib.ExitStack()
 
     @contextlib.contextmanager
@@ -39,9 +41,14 @@ class HomeDormantMemory(HomeSide):
         self._mappings = self.home.tree.dormant_memory
         with self._held:
             self._held.callback(self._fds.clear)
+            self._held.callback(self._pages.clear)
             for one in self._mappings:
                 if one.memory not in self._fds:
                     self._fds[one.memory] = self._hold(one)
+            for number, (memory, fd) in enumerate(self._fds.items()):
+                is_cache = not memory.is_writable and is_nscd_cache(os.readlink(f"/proc/self/fd/{fd}"))
+                if is_cache and (page := as_if_collecting(os.pread(fd, PAGE_BYTES, 0))):
+                    self._pages[number] = page
             yield
 
     def _hold(self, mapping: DormantMapping) -> int:
@@ -57,7 +64,7 @@ class HomeDormantMemory(HomeSide):
     def describe(self, prepare: Prepare, move: Move) -> None:
         if self._mappings:
             ranges = union((one.start, one.end - one.start) for one in self._mappings)
-            prepare.add(DormantRanges(ranges, [memory.label for memory in self._fds]))
+            prepare.add(DormantRanges(ranges, [memory.label for memory in self._fds], dict(self._pages)))
             if move.dump is not None:
                 move.dump.request.hidden_mappings = self._starts()
 
@@ -71,7 +78,7 @@ class HomeDormantMemory(HomeSide):
     def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
         if self._mappings and move.dump is not None:
             images = without_mappings(move.images, self._starts())
-            move.images = with_memory_placeholders(images, self._mappings, list(self._fds), self.home.user)
+            move.images = with_memory_placeholders(images, self._mappings, list(self._fds), self._pages, self.home.user)
         yield
         if self._mappings and move.target.revision < DORMANT_MEMORY_REVISION:
             raise CannotMove(self.home.pid, [Why.DORMANT_MEMORY_ON_OLD_HOST(node=move.target.node)])

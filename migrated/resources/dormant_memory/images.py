@@ -8,7 +8,7 @@ from __future__ import annotations
 import fcntl
 import mmap
 import os
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 from migrated.core.dormant_memory import PLACEHOLDER_PREFIX, DormantMapping, DormantMemory
@@ -22,15 +22,23 @@ from migrated.resources.interface.home_side import Images
 
 _MEMFDS: Final = "memfd.img"
 _STATUS: Final = 1 | 1 << 7 | 1 << 14  # VMA_AREA_REGULAR, VMA_FILE_SHARED, VMA_AREA_MEMFD
-_SEALS: Final = fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
 
 
 def with_memory_placeholders(
-    images: Images, mappings: Sequence[DormantMapping], memories: Sequence[DormantMemory], user: Credentials
+    images: Images,
+    mappings: Sequence[DormantMapping],
+    memories: Sequence[DormantMemory],
+    filled: Container[int],
+    user: Credentials,
 ) -> Images:
-    """The images of a frozen tree with placeholders, numbered as `memories`.  Raises ValueError, ProcessGone."""
+    """The images of a frozen tree with placeholders, numbered as `memories`.  Raises ValueError, ProcessGone.
+
+    `filled`: the numbers of those that the host is to give a first page.
+    """
     images = {_MEMFDS: empty_image(_MEMFDS)} | images
-    file_ids = {memory: _add_memfd(images, number, user) for number, memory in enumerate(memories)}
+    file_ids = {
+        memory: _add_memfd(images, number, user, may_grow=number in filled) for number, memory in enumerate(memories)
+    }
     for pid in {one.pid for one in mappings}:
         name, advised = f"mm-{pid}.img", read_flagged(pid, ADVICE)
         layout = decode_first(name, images[name])
@@ -42,13 +50,14 @@ def with_memory_placeholders(
     return images
 
 
-def _add_memfd(images: Images, number: int, user: Credentials) -> int:
+def _add_memfd(images: Images, number: int, user: Credentials, *, may_grow: bool) -> int:
     """Returns the id of its open file."""
     inode_id = 1 + max((entry.inode_id for entry in decode(_MEMFDS, images[_MEMFDS])), default=0)
     file_id: int = 1 + max(entry.id for entry in decode(FILES, images[FILES]))
+    seals = fcntl.F_SEAL_SEAL | (0 if may_grow else fcntl.F_SEAL_GROW)
     name = f"{PLACEHOLDER_PREFIX}{number}".encode()
     images[_MEMFDS] += frame(
-        MemfdInodeEntry(name=name, uid=user.uid, gid=user.gid, size=0, shmid=0, seals=_SEALS, inode_id=inode_id)
+        MemfdInodeEntry(name=name, uid=user.uid, gid=user.gid, size=0, shmid=0, seals=seals, inode_id=inode_id)
     )
     opened = {"id": file_id, "flags": os.O_RDWR, "pos": 0, "fown": NO_OWNER, "inode_id": inode_id}
     images[FILES] += frame(FileEntry(type=FdType.MEMFD, id=file_id, memfd=opened))

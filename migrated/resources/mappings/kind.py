@@ -13,6 +13,7 @@ from migrated.probe.tree import Survey
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
+from migrated.resources.mappings.guest_side import GuestMappings
 from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
 from migrated.resources.mappings.placed_side import PlacedMappings
 from omprotocol.reason import Reason
@@ -34,4 +35,4 @@ class MappingsCheck(Check):
         return []
 
 
-MAPPINGS = Resource("mappings", MappingsCheck, HomeMappings, placed=per_job(PlacedMappings))
+MAPPINGS = Resource("mappings", MappingsCheck, HomeMappings, GuestMappings, placed=per_job(PlacedMappings))

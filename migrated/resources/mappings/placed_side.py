@@ -8,23 +8,15 @@ from __future__ import annotations
 
 import errno
 import mmap
-import os
 
-from migrated.core.x86 import Call
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.status import read_profile
-from migrated.resources.interface.guest_side import GuestSide
+from migrated.resources.mappings.guest_side import GuestMappings, shared_file
 
 
-class PlacedMappings(GuestSide):
-    syscalls = (Call.MMAP,)
-
+class PlacedMappings(GuestMappings):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.integer(3) & mmap.MAP_ANONYMOUS:
-            return False
-        try:
-            name = os.readlink(f"/proc/{call.tid}/fd/{call.integer(4)}")
-        except OSError:  # it has ended, or the descriptor is bad
+        if not (name := shared_file(call)):
             return False
         profile, writes = read_profile(call.tid), call.integer(2) & mmap.PROT_WRITE
         if profile.writes_if_mapping_fails and writes:
@@ -32,5 +24,5 @@ class PlacedMappings(GuestSide):
         elif name.endswith(profile.maps_unfinished if writes else profile.maps_finished):
             answer(listener, call, None)
         else:
-            return False
+            return super().intercept(listener, call)
         return True

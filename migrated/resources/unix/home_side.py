@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
+from typing import ClassVar
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.socket_options import Option, read_options
@@ -44,7 +45,7 @@ from migrated.wire.messages import Message, Prepare
 
 
 class HomeUnix(HomeSide):
-    handles = (
+    handles: ClassVar[tuple[type[Message], ...]] = (
         AbstractNameConnected,
         OwnListenerConnected,
         ConnectionAccepted,

@@ -9,7 +9,8 @@ import random
 import socket
 from functools import partial
 
-from migrated.linux.credentials import Credentials
+from migrated.core.name_services import LOOKUP_SOCKET, NSCD_SOCKET
+from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.sockets.state import find_socket
 from migrated.relay.datagram_ends import (
     AddressedSink,
@@ -30,9 +31,13 @@ from migrated.resources.unix.messages import (
     AbstractNameConnected,
     ConnectionAccepted,
     IncomingUnixConnection,
+    NameServiceConnected,
     OwnListenerConnected,
 )
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW
+
+_RELAYS_MAX = 1000
+"""A placed job with so many open relays gets no further connection to a name service."""
 
 
 class HomeSockets:
@@ -99,7 +104,7 @@ class HomeSockets:
             self._table.post,
             _is_never,
             paused=True,
-            call_home=self._table.call_home,
+            call_home=None if _leads_to_nscd(relay) else self._table.call_home,
             channel=self._channel,
         )
 
@@ -165,6 +170,21 @@ class HomeSockets:
             self.add(message.relay, sock)
             self._table.post(ConnectionAccepted(relay=message.relay))
 
+    def connect_name_service(self, message: NameServiceConnected, user: Credentials) -> None:
+        """Connect a new relay as the user, or tell the host that there is no connection."""
+        try:
+            if not LOOKUP_SOCKET.fullmatch(message.path) or len(self._table.relays) >= _RELAYS_MAX:
+                raise ConnectionRefusedError
+            with acting_as(user), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
+                sock.connect(message.path)
+                connected = socket_of(sock.fileno())
+        except OSError:
+            self._table.post(EndOfInput(relay=message.relay))
+            self._table.post(Broken(relay=message.relay))
+        else:
+            self.add(message.relay, connected)
+            self._table.post(ConnectionAccepted(relay=message.relay))
+
     def _connect_abstract(self, number: int, name: bytes, address: bytes) -> None:
         """Connect a relay to an abstract name.  If that is gone, the error is reported at the first send."""
         if name.startswith(b"\0") and not self.connect(number, name):
@@ -189,6 +209,11 @@ class HomeSockets:
             with socket_of(relay.fd) as sock, contextlib.suppress(OSError):  # the peer has gone
                 sock.connect(to)
         return relay is not None
+
+
+def _leads_to_nscd(relay: HomeRelay) -> bool:
+    """Such a connection ends when nscd passes its cache, which the client takes for a cache that is not shared."""
+    return bool(NSCD_SOCKET.fullmatch(os.fsdecode(relay.paths[1])))
 
 
 def _is_never() -> bool:

@@ -55,6 +55,13 @@ class AbstractNameConnected(Message, tag="CalledByName"):
     with_sender: bool = False
 
 
+class NameServiceConnected(Message, tag="NameServiceConnected"):
+    """From the host of a placed job: like ProxyConnected, for the socket of a name service at this path."""
+
+    relay: int
+    path: str
+
+
 class OwnListenerConnected(Message, tag="OwnListenerConnected"):
     """From the host: like ProxyConnected, for the body's own listener, whose relay is `listener`."""
 

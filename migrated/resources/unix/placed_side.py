@@ -3,8 +3,8 @@
 A relayed connection has no names on the host, so asking for those that it has at home causes a recall.
 
 Reaching for any other socket, or passing a descriptor, causes a recall.  That holds for a missing socket too: its
-client may start the server next, as an orphan that could not come home.  The exception is a missing socket of a name
-service, which the C library tries in most programs that look up a user.
+client may start the server next, as an orphan that could not come home.  The exceptions are the sockets of name
+services, which most programs try when they look up a user.  One that home has is relayed, and a missing one is missing.
 """
 
 from __future__ import annotations
@@ -12,11 +12,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import random
 import socket
 from collections.abc import AsyncIterator
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
+from migrated.core import name_services
+from migrated.core.compatibility import LOOKUPS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.credentials import Credentials
@@ -24,15 +27,15 @@ from migrated.linux.seccomp_notify import SENDMMSG, SENDMSG, InterceptedCall, an
 from migrated.probe.sockets.sent_descriptors import names_destination, read_memory, sent_descriptors
 from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
 from migrated.relay.guest_end import GuestRelay
-from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.relay.pending_syscalls import PendingSyscalls, socket_of_call
 from migrated.relay.socket_pairs import JailSockets
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.unix.guest_side import report_closed_connections
 from migrated.resources.unix.internal import read_sockets
-from migrated.resources.unix.messages import InternalSockets
+from migrated.resources.unix.messages import ConnectionAccepted, InternalSockets, NameServiceConnected
 from migrated.resources.unix.peer_emulation import GETSOCKOPT
-from migrated.wire.messages import Captured
-from migrated.wire.relay_spec import RelaySpec
+from migrated.wire.messages import Captured, Message
+from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.rhythm import BEAT_S, next_beat
 
 CONNECT, SENDTO = 42, 44
@@ -41,10 +44,10 @@ _ADDRESS_ARGUMENT: Final = {CONNECT: 1, SENDTO: 4}
 """The length follows it."""
 _ADDRESS_BYTES: Final = 110
 _FAMILY: Final = int(socket.AF_UNIX).to_bytes(2, "little")
-_NAME_SERVICES: Final = ("/run/nscd/", "/var/run/nscd/", "/run/systemd/userdb/", "/var/lib/sss/")
 
 
 class PlacedUnix(GuestSide, PendingSyscalls):
+    handles = (ConnectionAccepted,)
     relayed = ("unix",)
     syscalls = (CONNECT, SENDTO, SENDMSG, SENDMMSG, GETSOCKOPT, *_GET_NAME)
 
@@ -55,23 +58,52 @@ class PlacedUnix(GuestSide, PendingSyscalls):
         self._links: set[str] = set()
         """What /proc shows for the relayed sockets."""
         self._named: set[str] = set()
+        self._lookups: set[str] = set()
+        self._has_relays = asyncio.Event()
         if specs := [spec for spec in arrival.prepare.relays if spec.kind == "unix"]:
             sockets = guest.cleanup.enter_context(contextlib.closing(JailSockets(os.getpid())))
             for spec in specs:
-                self._add_relay(spec, sockets)
+                self._add_inherited(spec, sockets)
 
-    def _add_relay(self, spec: RelaySpec, sockets: JailSockets) -> None:
+    @cached_property
+    def _in_jail(self) -> JailSockets:
+        return self.guest.cleanup.enter_context(contextlib.closing(JailSockets(self.guest.jail.init_pid)))
+
+    def _add_inherited(self, spec: RelaySpec, sockets: JailSockets) -> None:
         if spec.listens or spec.socket_type == socket.SOCK_DGRAM:
             raise ValueError("only a connection can be relayed to a placed process")
         body, ours = sockets.pair(spec.socket_type, Credentials(*spec.peer))
-        self._links.add(link := f"socket:[{os.fstat(body.fileno()).st_ino}]")
+        link = _link_to(body)
         if any((*spec.paths, *spec.abstract)):
             self._named.add(link)
-        self.guest.relays.by_number[spec.relay] = relay = GuestRelay(spec, body.detach(), link)
+        self._add_relay(GuestRelay(spec, body.detach(), link), ours, sockets)
+
+    def _add_relay(self, relay: GuestRelay, ours: socket.socket, sockets: JailSockets) -> None:
+        self._links.add(relay.identity)
+        self.guest.relays.by_number[relay.spec.relay] = relay
         relay.connect(ours, sockets, self.guest.post_output)
+        self._has_relays.set()
+
+    def _connect_name_service(self, sock: socket.socket, path: str) -> None:
+        with self._in_jail.one(socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as server:
+            server.bind(b"")  # the kernel chooses an abstract name
+            server.listen()
+            sock.connect(server.getsockname())
+            link, ours = _link_to(sock), server.accept()[0]
+        self._lookups.add(link)
+        self._named.add(link)
+        number = random.randrange(FIRST_NEW, LAST_NEW)
+        spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=socket.SOCK_STREAM)
+        self._add_relay(GuestRelay(spec, -1, link), ours, self._in_jail)
+        self.guest.post_output(NameServiceConnected(number, path))
+
+    def handle(self, message: Message) -> None:
+        assert isinstance(message, ConnectionAccepted)
+        if (relay := self.guest.relays.by_number.get(message.relay)) is not None and relay.source is not None:
+            relay.source.resume()
 
     async def run(self) -> None:
-        while self._links:
+        while await self._has_relays.wait():
             await next_beat(BEAT_S)
             self.guest.relays.release_closed_sockets(self.guest.jail.pids)
             report_closed_connections(self.guest.relays)
@@ -99,12 +131,28 @@ class PlacedUnix(GuestSide, PendingSyscalls):
             answer(listener, call, None)
 
     async def _reach(self, call: InterceptedCall, listener: int) -> None:
-        action = await asyncio.to_thread(_action_at_home, call)
-        if action is None:
-            answer(listener, call, None)
-        else:
-            with contextlib.suppress(ProcessGone):
-                self.guest.recall(listener, call, Cause.SYSTEM_CALL, action)
+        address = await asyncio.to_thread(_address_of, call)
+        with contextlib.suppress(ProcessGone):
+            if int.from_bytes(address[:2], "little") in (socket.AF_INET, socket.AF_INET6):
+                self.guest.recall(listener, call, Cause.SYSTEM_CALL, "use the network")  # only javac has such a socket
+            elif (name := await asyncio.to_thread(_socket_at_home, call.tid, address)) is None:
+                answer(listener, call, None)
+            elif not self._serves(listener, call, name):
+                self.guest.recall(listener, call, Cause.SYSTEM_CALL, f"reach the socket {name}")
+
+    def _serves(self, listener: int, call: InterceptedCall, path: str) -> bool:
+        """Answer a connect(2) to a name service.  False for any other call, or if it fails.  Raises ProcessGone."""
+        is_served = self.guest.home_revision >= LOOKUPS_REVISION and name_services.LOOKUP_SOCKET.fullmatch(path)
+        if not is_served or call.number != CONNECT or (found := socket_of_call(call, self.guest.jail.pids())) is None:
+            return False
+        try:
+            with found[1] as sock:
+                if _link_to(sock) not in self._lookups:  # otherwise a signal has made the caller repeat the call
+                    self._connect_name_service(sock, path)
+        except OSError:
+            return False
+        answer(listener, call, 0)
+        return True
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
@@ -124,23 +172,24 @@ def _link_of(call: InterceptedCall) -> str:
         return ""  # the kernel reports the error
 
 
-def _action_at_home(call: InterceptedCall) -> str | None:
-    """What the call does with its address, if that needs home.  Blocks."""
+def _link_to(sock: socket.socket) -> str:
+    return f"socket:[{os.fstat(sock.fileno()).st_ino}]"
+
+
+def _address_of(call: InterceptedCall) -> bytes:
+    """Blocks."""
     at = _ADDRESS_ARGUMENT[call.number]
-    address = read_memory(call.tid, call.words[at], max(0, min(call.integer(at + 1), _ADDRESS_BYTES)))
-    family, name = address[:2], address[2:]
-    if int.from_bytes(family, "little") in (socket.AF_INET, socket.AF_INET6):  # only javac has such a socket here
-        return "use the network"
-    found = _socket_at_home(call.tid, name) if family == _FAMILY and name else None
-    return None if found is None else f"reach the socket {found}"
+    return read_memory(call.tid, call.words[at], max(0, min(call.integer(at + 1), _ADDRESS_BYTES)))
 
 
-def _socket_at_home(tid: int, name: bytes) -> str | None:
+def _socket_at_home(tid: int, address: bytes) -> str | None:
     """A unix address as text, unless it is that of a name service which home lacks.  Blocks."""
+    if address[:2] != _FAMILY or not (name := address[2:]):
+        return None
     if name.startswith(b"\0"):
         return "@" + os.fsdecode(name[1:].rstrip(b"\0"))
     path = os.fsdecode(name.partition(b"\0")[0])
-    if not path.startswith(_NAME_SERVICES):
+    if not path.startswith(name_services.DIRECTORIES) and not name_services.LOOKUP_SOCKET.fullmatch(path):
         return path
     try:
         os.close(open_as_seen_by(tid, AT_FDCWD, path))

@@ -8,15 +8,20 @@ from collections.abc import Iterator
 
 from migrated.probe.fds import Descriptor
 from migrated.probe.sockets.state import copy_socket
+from migrated.relay.messages import Broken, Closed, Data, EndOfInput
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placer_side import PlacerSide, refusal_of
 from migrated.resources.unix.check import UnixCheck
 from migrated.resources.unix.home_side import HomeUnix
-from migrated.wire.messages import Prepare
+from migrated.resources.unix.messages import ConnectionAccepted, NameServiceConnected
+from migrated.wire.messages import Message, Prepare
+from migrated.wire.relay_spec import FIRST_NEW
 
 
 class PlacerUnix(PlacerSide, HomeUnix):
+    handles = (*HomeUnix.handles, NameServiceConnected)
+
     def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         pid = self.home.pid
         if not (sockets := [entry for entry in descriptors if entry.kind == "socket"]):
@@ -39,6 +44,24 @@ class PlacerUnix(PlacerSide, HomeUnix):
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._sockets.attach()
         yield
+
+    def handle(self, message: Message, session: Session) -> None:
+        if isinstance(message, NameServiceConnected):
+            self._sockets.connect_name_service(message, self.home.user)
+        else:
+            super().handle(message, session)
+
+    def can_take_back(self, message: Message) -> bool:
+        return _is_of_lookup(message)
+
+    def can_supply_again(self, message: Message) -> bool:
+        return _is_of_lookup(message)
+
+
+def _is_of_lookup(message: Message) -> bool:
+    """The only relays that a placed job adds lead to name services."""
+    kinds = NameServiceConnected, ConnectionAccepted, Data, EndOfInput, Broken, Closed
+    return isinstance(message, kinds) and message.relay >= FIRST_NEW
 
 
 def _is_connection(pid: int, fd: int) -> bool:
