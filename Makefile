@@ -89,6 +89,7 @@ real: setup-lab ## programs of Debian, moved while they work; ARGS=--write renew
 	$(BIN)/python -m tests.real $(ARGS)
 
 scorecard: setup-lab ## twenty current tools on a second node; ARGS="NAME --resume --untimed" (root, installs)
+	@sh setup/desk.sh
 	$(BIN)/python -m bench.scorecard $(ARGS)
 
 restarts: setup-lab ## jobs with checkpoints, through a reboot and a power cut; ARGS="--job NAME", --write (root, installs)

@@ -6,6 +6,7 @@ figure is taken in the same way for openMosix and for other tools, and leaves ou
 
 from __future__ import annotations
 
+import contextlib
 import struct
 import sys
 import time
@@ -13,7 +14,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
-from bench.rig import shell
+from bench.rig import as_user
 from omlab.node import Node
 from omlab.node_root import ORDINARY_UID
 
@@ -61,16 +62,22 @@ def timed(nodes: Sequence[Node], command: str, programs: Collection[str] | None 
     `programs` names the processes that do its work.  By default, all processes of the ordinary user count.
     """
     offsets = [node.path_of(_FILE).stat().st_size for node in nodes]
+    idle = _users_processes(nodes[0])
     began = time.monotonic()
-    output = shell(nodes[0], command)
+    output = as_user(nodes[0], command)
     seconds = time.monotonic() - began
     if programs is None:  # workers may end after their parent, and are recorded only then
-        nodes[0].run(["timeout", "20", "pidwait", "--uid", str(ORDINARY_UID)], check=False)
+        with contextlib.suppress(TimeoutError):  # a server that the command has left behind
+            nodes[0].wait_for(lambda: _users_processes(nodes[0]) <= idle, "the last worker", 20)
     used_s = [
         cpu_s_of(node.path_of(_FILE).read_bytes()[offset:], programs)
         for node, offset in zip(nodes, offsets, strict=True)
     ]
     return Timed(seconds, output, sum(used_s), sum(used_s[1:]))
+
+
+def _users_processes(node: Node) -> set[str]:
+    return set(node.run(["pgrep", "--uid", str(ORDINARY_UID)], check=False).stdout.split())
 
 
 def ended_programs(node: Node) -> list[str]:

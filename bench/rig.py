@@ -15,6 +15,8 @@ from bench.daemon_overhead import wait_for_map
 from bench.spread_jobs import SPEED, give_precedence
 from omlab import cgroups
 from omlab.cluster import Cluster
+from omlab.desk import is_desk, missing_program
+from omlab.login import Login
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 
@@ -24,9 +26,13 @@ _CONFIG = "/etc/openmosix/openmosix.toml"
 
 
 @contextlib.contextmanager
-def nodes_on(cores: list[str], *, different_usr: bool = False, has_precedence: bool = True) -> Iterator[Cluster]:
+def nodes_on(
+    cores: list[str], *, different_usr: bool = False, has_precedence: bool = True, desk: bool = False
+) -> Iterator[Cluster]:
     """A cluster without daemons, with one node for each list of cores."""
-    with Cluster(len(cores), start_daemon=False, cores=cores, different_usr=different_usr, real_time=True) as cluster:
+    with Cluster(
+        len(cores), start_daemon=False, cores=cores, different_usr=different_usr, real_time=True, desk=desk
+    ) as cluster:
         if has_precedence:
             give_precedence(cluster)
         yield cluster
@@ -36,6 +42,16 @@ def shell(node: Node, command: str, data: bytes = b"") -> str:
     """Run a command as the ordinary user in its home directory, and return its output.  Raises if it fails."""
     argv = ["bash", "-eo", "pipefail", "-c", command]
     return node.run(argv, user=ORDINARY_USER, directory=ORDINARY_HOME, data=data, timeout_s=TIMEOUT_S).stdout
+
+
+def as_user(node: Node, command: str) -> str:
+    """Like `shell`.  At a desk the command is typed on a terminal, so its output includes standard error."""
+    if not is_desk(node):
+        return shell(node, command)
+    with Login(node, ORDINARY_USER) as login:
+        done = login.run(command, TIMEOUT_S)
+    done.check_returncode()
+    return done.stdout
 
 
 @contextlib.contextmanager
@@ -90,12 +106,14 @@ def writable(text: str) -> Path:
     return path
 
 
-def require(parser: argparse.ArgumentParser, packages: Iterable[str]) -> None:
+def require(parser: argparse.ArgumentParser, packages: Iterable[str], *, desk: bool = False) -> None:
     """Exit with a usage error unless this is root on Debian, with two cores and these packages."""
     if os.geteuid() != 0 or len(os.sched_getaffinity(0)) < 2 or not shutil.which("dpkg-query"):
         parser.error("this needs root and two cores, on Debian")
     if missing := sorted(name for name in set(packages) if not _is_installed(name)):
         parser.error(f"first run: apt-get install {' '.join(missing)}")
+    if desk and (lack := missing_program()):
+        parser.error(lack)
 
 
 def _is_installed(package: str) -> bool:

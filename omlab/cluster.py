@@ -11,6 +11,7 @@ import base64
 import contextlib
 import itertools
 import json
+import math
 import os
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from omlab import cgroups, network, state
+from omlab.desk import furnish
 from omlab.node import Node, wait_for
 
 _KEEPER_TIMEOUT_S = 120.0
@@ -38,6 +40,7 @@ class Cluster:
     detached: let the cluster outlive this process, as `omlab up` does.
     different_usr: give every node but the first a /usr that differs from all others (see own_usr.py).
     real_time: let node 1's catcher have real-time priority, as on a real machine, if this machine has any to give.
+    desk: make each node like a machine at which somebody works (see desk.py).
 
     The constructor blocks until the cluster is up. On failure it cleans up and raises OSError or RuntimeError.
     """
@@ -54,6 +57,7 @@ class Cluster:
         detached: bool = False,
         different_usr: bool = False,
         real_time: bool = False,
+        desk: bool = False,
     ) -> None:
         if not 1 <= count <= network.NODES_MAX:
             raise ValueError(f"a cluster has 1 to {network.NODES_MAX} nodes, not {count}")
@@ -88,6 +92,8 @@ class Cluster:
             if real_time:
                 with contextlib.suppress(OSError):  # more programs are then caught too late, and run at home
                     cgroups.allow_real_time(self.name, 1)
+            if desk:
+                furnish({node: _processors(node, quota_percent) for node in self.nodes.values()})
             if start_daemon:
                 for node in self.nodes.values():
                     node.start_daemon(wait=False)
@@ -185,6 +191,12 @@ def take_down(name: str, timeout_s: float = 60.0) -> list[str]:
     if directory.exists():
         state.remove(name)
     return left
+
+
+def _processors(node: Node, quota_percent: int | None) -> list[int]:
+    """The cores of a node, or as many of them as its quota can keep busy."""
+    cores = sorted(os.sched_getaffinity(node.init_pid))
+    return cores[: math.ceil(quota_percent / 100)] if quota_percent else cores
 
 
 def _keeper_of(name: str) -> state.LabProcess | None:

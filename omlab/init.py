@@ -6,6 +6,7 @@ loop never blocks on a caller, and tolerates one that disconnects.
 """
 
 import array
+import contextlib
 import fcntl
 import json
 import os
@@ -15,6 +16,7 @@ import signal
 import socket
 import struct
 import termios
+from pathlib import Path
 from typing import Any, NoReturn
 
 from omlab import kernel
@@ -154,6 +156,9 @@ def _exec_program(request: dict[str, Any], passed: list[int], terminal: int) -> 
         # The first passed descriptor is closed by exec, which tells the waiting caller that the program has started.
         started = fcntl.fcntl(passed[0], fcntl.F_DUPFD_CLOEXEC, 64)
         stdio_specs = request["stdio"]
+        if request.get("is_login"):
+            with contextlib.suppress(OSError):  # a kernel without auditing, or a login uid that may not change
+                Path("/proc/self/loginuid").write_text(str(pwd.getpwnam(user or "root").pw_uid))
         if user:
             entry = pwd.getpwnam(user)
             home = entry.pw_dir

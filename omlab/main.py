@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from omlab import network, state
+from omlab import desk, network, state
 from omlab.cluster import Cluster, open_nodes, take_down
 from omlab.node import Node
 from omlab.terminal import run_attached
@@ -64,6 +64,7 @@ def _parser() -> argparse.ArgumentParser:
     up.add_argument("--quota", type=int, metavar="PERCENT", help="CPU time of each node, in percent of one core")
     up.add_argument("--cores", metavar="LIST[/LIST…]", help='cores of each node, "0/1/0-1", or one list for all')
     up.add_argument("--different-usr", action="store_true", help="let the nodes' /usr differ, as on real machines")
+    up.add_argument("--desk", action="store_true", help="run nscd, a display, a session bus and idle programs on each")
     up.add_argument("--no-daemon", action="store_true", help="do not start omdiscd")
 
     run = command("exec", _exec, "run a command on node K")
@@ -109,6 +110,7 @@ def _up(arguments: argparse.Namespace) -> int:
         detached=True,
         different_usr=arguments.different_usr,
         real_time=True,
+        desk=arguments.desk,
     )
     last = network.address(arguments.nodes)
     print(f"{arguments.nodes} nodes, {network.address(1)} to {last}: omlab shell 1, omlab exec 1 showmap, omlab down")
@@ -120,13 +122,15 @@ def _exec(arguments: argparse.Namespace) -> int:
     if not command:
         print("omlab: exec needs a command (omlab exec K cmd…)", file=sys.stderr)
         return 2
-    return run_attached(_node(arguments), command, arguments.user, {})
+    node = _node(arguments)
+    return run_attached(node, command, arguments.user, desk.session_variables(node, arguments.user))
 
 
 def _shell(arguments: argparse.Namespace) -> int:
-    prompt = {"PS1": f"node{arguments.node}:\\w\\$ "}
+    node = _node(arguments)
+    variables = {"PS1": f"node{arguments.node}:\\w\\$ ", **desk.session_variables(node, arguments.user)}
     # Skip bash's startup files, which would override the prompt that shows the node.
-    return run_attached(_node(arguments), ["bash", "--norc", "--noprofile"], arguments.user, prompt)
+    return run_attached(node, ["bash", "--norc", "--noprofile"], arguments.user, variables)
 
 
 def _status(arguments: argparse.Namespace) -> int:

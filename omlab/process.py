@@ -32,7 +32,7 @@ class NodeProcess:
     stdin, stdout and stderr are PIPE, TERMINAL or a path inside the node (default NULL; output is appended).
     `stderr="stdout"` sends it to the same place as standard output. If any is TERMINAL, a pseudo-terminal of
     `terminal_size` (rows, columns) is created in the node, and `terminal` is its master. With `tied`, the program gets
-    SIGHUP when this object is closed or its owner exits.
+    SIGHUP when this object is closed or its owner exits. With `is_login`, it gets a login uid, as from pam_loginuid.
 
     `pid` is the PID inside the node, `host_pid` the PID outside. The constructor blocks until the exec. It raises
     OSError if the node is gone or cannot start the program.
@@ -55,6 +55,7 @@ class NodeProcess:
         stderr: str = NULL,
         terminal_size: tuple[int, int] = (24, 80),
         tied: bool = False,
+        is_login: bool = False,
     ) -> None:
         self.argv = argv
         self.returncode: int | None = None
@@ -81,6 +82,7 @@ class NodeProcess:
             "environment": environment or {},
             "stdio": places,
             "tied": tied,
+            "is_login": is_login,
             "terminal": terminal_size if TERMINAL in places else None,
         }
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)

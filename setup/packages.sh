@@ -26,6 +26,8 @@ criu criu criu
 libcriu2 criu-libs -
 build-essential gcc,gcc-c++,make gcc,make
 bsdutils /usr/bin/script util-linux
+xvfb xorg-x11-server-Xvfb xorg-server-xvfb
+dbus-daemon dbus-daemon dbus
 vim-tiny - -
 libc6-dev glibc-static glibc
 python3-multiprocess - -

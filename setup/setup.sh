@@ -46,5 +46,6 @@ install_missing "compiling and the virtual network" "/usr/bin/g++=build-essentia
 [ "$goal" != lab ] || exit 0
 
 sh "$here/test_packages.sh"
+sh "$here/desk.sh"
 sh "$here/browser.sh"
 .venv/bin/python -m tests.support.c_libraries debian-trixie || say "could not fetch a C library; its tests will be skipped"

@@ -4,7 +4,8 @@
 
 Each command runs on one node with one core, under `mosrun --wide` on two such nodes, and on one node with both cores,
 which is the limit. The nodes run the openMosix that is installed for this interpreter, so the interpreter of another
-checkout scores that checkout. Needs root, two idle cores and micromamba. One round takes about 30 minutes.
+checkout scores that checkout. They are desks (omlab/desk.py) unless --bare is given. Needs root, two idle cores and
+micromamba. One round takes about 30 minutes.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--rounds", type=int, default=1, help="default: 1")
     parser.add_argument("--seconds", type=int, default=30, help="roughly the work of an entry (default: 30)")
     rig.add_cluster_options(parser)
+    parser.add_argument("--bare", action="store_true", help="nodes without a terminal, nscd and a desktop")
     parser.add_argument(
         "--output", type=Path, default=toolsets.CACHE / "last", metavar="DIRECTORY", help="for results and logs"
     )
@@ -73,11 +75,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if unknown := [name for name in options.names if name not in known]:
         parser.error(f"there is no entry {unknown[0]}; choose from {', '.join(known)}")
     chosen = [known[name] for name in options.names or known]
-    rig.require(parser, (package for one in chosen for package in one.debian))
+    rig.require(parser, (package for one in chosen for package in one.debian), desk=not options.bare)
     if not shutil.which("micromamba"):
         parser.error("first install micromamba, which fetches the tools from conda-forge")
     settings = RunSettings(
-        options.seconds, not options.untimed, options.gigabit, options.same_usr, options.config or ""
+        options.seconds, not options.untimed, options.gigabit, options.same_usr, options.config or "", not options.bare
     )
     conditions = f"{sys.prefix} and {settings}"
     try:

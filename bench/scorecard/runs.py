@@ -30,6 +30,7 @@ class RunSettings:
     is_gigabit: bool
     has_same_usr: bool
     config: str
+    is_desk: bool
 
 
 def run_once(entry: Entry, method: str, settings: RunSettings, log: Path) -> ScoredRun:
@@ -38,7 +39,9 @@ def run_once(entry: Entry, method: str, settings: RunSettings, log: Path) -> Sco
     cores = {ALONE: both[:1], OURS: both, LIMIT: [",".join(both)]}[method]
     variables = f"export TASKS={settings.tasks}" + (f" PATH={entry.tools.prefix}/bin:$PATH" if entry.tools else "")
     different_usr = is_ours and not settings.has_same_usr
-    with rig.nodes_on(cores, different_usr=different_usr, has_precedence=settings.is_timed) as cluster:
+    with rig.nodes_on(
+        cores, different_usr=different_usr, has_precedence=settings.is_timed, desk=settings.is_desk
+    ) as cluster:
         home, *_ = nodes = list(cluster.nodes.values())
         toolsets.mount(home)
         if entry.install:
@@ -51,8 +54,8 @@ def run_once(entry: Entry, method: str, settings: RunSettings, log: Path) -> Sco
         with rig.daemons(cluster, settings.config) if is_ours else contextlib.nullcontext():
             try:
                 return _measure(nodes, entry, variables)
-            except subprocess.SubprocessError as error:
-                print(f"{entry.name} has failed; see {log}. {error}", file=sys.stderr)
+            except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
+                print(f"{entry.name} has failed; see {log}. {error}\n{error.output}", file=sys.stderr)
                 return ScoredRun(0.0, "")
             finally:
                 files = (home.path_of(f"{ORDINARY_HOME}/{name}") for name in ("output", "errors", "mostime.json"))
@@ -62,7 +65,7 @@ def run_once(entry: Entry, method: str, settings: RunSettings, log: Path) -> Sco
 
 def _measure(nodes: list[Node], entry: Entry, variables: str) -> ScoredRun:
     home, *hosts = nodes
-    redirected = """sh -c 'exec "$@" >output 2>errors' sh"""
+    redirected = """sh -c 'exec "$@" >output 2>"$0"' $(tty -s && tty || echo errors)"""
     prefix = f">mostime.json 2>&1 mostime --json {redirected} mosrun --wide" if hosts else redirected
     run = timed(nodes, f"{variables}; {prefix} {entry.command}")
     digest = rig.shell(home, f"{entry.result} | sha256sum").split()[0]

@@ -1,16 +1,21 @@
-"""Types the commands of docs/tutorial.md on two new nodes with default settings, and compares the output."""
+"""Types the commands of docs/tutorial.md on two new nodes with default settings, and compares the output.
+
+The nodes are desks, unless OPENMOSIX_BARE_NODES=1.
+"""
 
 import contextlib
 import json
+import os
 import re
 import shutil
 
 import pytest
 
+from omlab import desk
+from omlab.login import Login
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
-from omlab.process import PIPE
 from tests.support.clusters import own_cluster, start_daemons, wait_for_map
-from tests.support.console_blocks import MARK, blocks
+from tests.support.console_blocks import blocks
 from tests.support.paths import CHECKOUT
 
 DOCUMENT = CHECKOUT / "docs/tutorial.md"
@@ -27,11 +32,16 @@ UNTIL_ONE_LEAVES = """\
 """
 """The notebook's 60 tasks take a CPU minute.  The test repeats four, with the result, until a worker is away."""
 INVITATION = re.compile(r"mosctl join \S+/\w+")
+JOB_NOTICE = re.compile(r"^\[\d+\][-+ ].*\n", re.MULTILINE)
+"""The shell says when a job in the background starts and ends.  The tutorial leaves that out."""
 
 
 @pytest.fixture
 def lab(run_label):
-    options = {"start_daemon": False, "same_key": False, "quota_percent": 100, "real_time": True}
+    is_desk = os.environ.get("OPENMOSIX_BARE_NODES") != "1"
+    if is_desk and (missing := desk.missing_program()):
+        pytest.skip(missing)
+    options = {"start_daemon": False, "same_key": False, "quota_percent": 100, "real_time": True, "desk": is_desk}
     with own_cluster(2, f"{run_label}-tutorial", **options) as made:
         home = made.nodes[1]
         shutil.copytree(CHECKOUT / "examples", home.path_of(f"{ORDINARY_HOME}/openmosix/examples"))
@@ -51,15 +61,10 @@ def type_in(lab):
     def output_of(block, command):
         if (key := (block.user, block.node)) not in shells:
             user = ORDINARY_USER if block.user == "user" else None
-            shell = lab.nodes[block.node].popen(["bash"], user=user, stdin=PIPE, stdout=PIPE)
-            shells[key] = stack.enter_context(shell)
-        shells[key].stdin.write(f"{{ {command}\n}} </dev/null 2>&1; echo '{MARK}'\n".encode())
-        output = ""
-        while (line := shells[key].stdout.readline().decode()) != f"{MARK}\n":
-            assert line, f"the shell has ended at: {command}\n{output}"
-            output += line
+            shells[key] = stack.enter_context(Login(lab.nodes[block.node], user))
+        output = shells[key].run(command).stdout
         print(f"$ {command}\n{output}", end="")
-        return output
+        return JOB_NOTICE.sub("", output)
 
     with contextlib.ExitStack() as stack:
         yield output_of
