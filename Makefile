@@ -68,6 +68,7 @@ soak: setup-lab ## everyday programs under the balancer, random moves and faults
 	$(BIN)/python -m tests.soak $(ARGS)
 
 combinations: setup-lab ## drawn parallel jobs under moves, saves and faults; an hour, ARGS="--seed N --minutes M" (root)
+	$(if $(findstring --desk,$(ARGS)),@sh setup/desk.sh)
 	@$(BIN)/python -m compileall -q $(PACKAGES)
 	$(BIN)/python -m tests.soak.combinations $(ARGS)
 

@@ -47,7 +47,9 @@ def main() -> int:
     total, failed = Tally.empty(), []
     for number, (is_balanced, series) in enumerate(itertools.groupby(in_time, lambda one: one[1].is_balanced)):
         hosts = 1 if is_balanced else min(options.hosts, rounds)
-        with combinations_lab(f"combos{os.getpid()}-{number}", hosts, timing, is_balanced=is_balanced) as cluster:
+        with combinations_lab(
+            f"combos{os.getpid()}-{number}", hosts, timing, is_balanced=is_balanced, desk=options.desk
+        ) as cluster:
             failed += _play(cluster, series, timing, total, options.keep)
     print(f"{total}\nwrong rounds: {'; '.join(failed) or 'none'}")
     return 0 if not failed and total.verdicts["right"] else 1
@@ -68,6 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--having", metavar="WORD,...", help="skip the seeds in which no job has all these words")
     parser.add_argument("--plan", action="store_true", help="print the plans, and play nothing")
     parser.add_argument("--keep", action="store_true", help="keep the files and logs of right rounds too")
+    parser.add_argument("--desk", action="store_true", help="on nodes with nscd and a desktop")
     parser.add_argument("--hosts", type=int, default=2, help="rounds at a time (default: 2)")
     parser.add_argument("--jobs", type=int, default=2, help="in a round (default: 2)")
     parser.add_argument("--batches", type=int, default=2, help="in a round (default: 2)")

@@ -22,11 +22,13 @@ _FIRST_POLL_S, _LAST_POLL_S = 0.05, 1.0
 
 
 @contextlib.contextmanager
-def combinations_lab(name: str, hosts: int, timing: Timing, *, is_balanced: bool = False) -> Iterator[Cluster]:
+def combinations_lab(
+    name: str, hosts: int, timing: Timing, *, is_balanced: bool = False, desk: bool = False
+) -> Iterator[Cluster]:
     """Its first node is home.  Only the plans send processes away, unless `is_balanced`: then a node has one core."""
     cpus = sorted(os.sched_getaffinity(0))
     cores = [str(cpus[node % len(cpus)]) for node in range(1 + hosts)] if is_balanced else None
-    with own_cluster(1 + hosts, name, start_daemon=False, real_time=True, cores=cores) as cluster:
+    with own_cluster(1 + hosts, name, start_daemon=False, real_time=True, cores=cores, desk=desk) as cluster:
         for node in cluster.nodes.values():
             configure(node, timing.settings + '[balancing]\npolicy = "none"\n' * (not is_balanced))
         start_daemons(*cluster.nodes.values())
