@@ -33,6 +33,7 @@ class GuestRelay:
     `body_fd`: the body's end, until it is handed over.  `identity`: CRIU's name for that end; a FIFO has none and is
     identified by `inode`.  `withheld`: unread input that was taken back from the body.  `is_filled`: whether the body's
     end holds input that cannot go back.  `size_bytes`: the capacity of a pipe or FIFO as home last knew it.
+    `is_client`: the body has made this connection on this host.
     """
 
     spec: RelaySpec
@@ -45,6 +46,7 @@ class GuestRelay:
     is_filled: Callable[[], bool] | None = None
     peeked: PeekedCopy | None = None
     size_bytes: int = 0
+    is_client: bool = False
 
     @classmethod
     def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:

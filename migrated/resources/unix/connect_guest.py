@@ -191,7 +191,7 @@ class GuestProxies:
         self._sockets.limit_passing(sock)
         if sock.type != socket.SOCK_DGRAM:
             sock.setblocking(False)
-            self._loop.add_reader(sock.fileno(), self._accept, key, sock)
+            self._loop.add_reader(sock.fileno(), self._on_connection, key, sock)
             return
         relay = self._new_relay(sock.type, "")
         number = self._datagrams[key] = relay.spec.relay
@@ -205,6 +205,10 @@ class GuestProxies:
         else:
             self._post(ProxyConnected(proxy=key, relay=relay, with_sender=with_sender))
 
+    def _on_connection(self, key: ProxyKey, proxy: socket.socket) -> None:
+        forget_closed_clients(self._relays, self._sockets, self._post)
+        self._accept(key, proxy)
+
     def _accept(self, key: ProxyKey, proxy: socket.socket) -> bool:
         try:
             sock, _ = proxy.accept()
@@ -212,6 +216,7 @@ class GuestProxies:
             return False
         peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
         relay = self._new_relay(sock.type, f"socket:[{peer}]" if peer else "")
+        relay.is_client = True
         relay.connect(sock, self._sockets, self._post)
         self._request_connection(key, relay.spec.relay)
         return True
@@ -235,6 +240,21 @@ class GuestProxies:
         else:
             self._loop.remove_reader(sock.fileno())
         sock.close()
+
+
+def forget_closed_clients(relays: dict[int, GuestRelay], sockets: JailSockets, post: Post) -> None:
+    """Remove the relays of connections that the body has made and closed, and tell home.
+
+    If the server has closed first, the relay has no end left that would notice.
+    """
+    ended = [one for one in relays.values() if one.is_client and one.source and (one.source.ended or one.source.fd < 0)]
+    alive = {f"socket:[{inode}]" for inode in sockets.known()} if ended else set()
+    for relay in ended:
+        if relay.identity not in alive:
+            for end in filter(None, (relay.source, relay.sink)):
+                end.close()
+            del relays[relay.spec.relay]
+            post(Closed(relay=relay.spec.relay))
 
 
 def _bind_by_number(sock: socket.socket, root: str, number: int) -> None:

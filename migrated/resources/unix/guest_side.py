@@ -30,7 +30,7 @@ from migrated.relay.socket_pairs import JailSockets
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.resources.unix.bind_emulation import BindEmulation
-from migrated.resources.unix.connect_guest import GuestProxies
+from migrated.resources.unix.connect_guest import GuestProxies, forget_closed_clients
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from migrated.resources.unix.details import apply_details, read_details
 from migrated.resources.unix.in_flight import PassingQueue, can_return_in_flight, describe_copy, read_passing_queues
@@ -200,6 +200,7 @@ class GuestUnix(GuestSide):
         self._namespace.listeners.report_closed()
         self._namespace.datagrams.report_closed()
         self.guest.relays.release_closed_sockets(self.guest.jail.pids)
+        forget_closed_clients(self.guest.relays.by_number, self._namespace.sockets, self.guest.post_output)
         report_closed_connections(self.guest.relays)
 
     def handle(self, message: Message) -> None:

@@ -78,6 +78,8 @@ class HomeSockets:
                 relay.source.close()
                 if relay.sink is not None:
                     relay.sink.leave()
+                if relay.descriptor.fd < 0 and relay.is_finished:
+                    self._table.release(relay)
 
     def has_name(self, name: bytes) -> bool:
         """Whether one of these sockets has this name."""

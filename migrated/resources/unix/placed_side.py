@@ -30,6 +30,7 @@ from migrated.relay.guest_end import GuestRelay
 from migrated.relay.pending_syscalls import PendingSyscalls, socket_of_call
 from migrated.relay.socket_pairs import JailSockets
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.unix.connect_guest import forget_closed_clients
 from migrated.resources.unix.guest_side import report_closed_connections
 from migrated.resources.unix.internal import read_sockets
 from migrated.resources.unix.messages import ConnectionAccepted, InternalSockets, NameServiceConnected
@@ -55,10 +56,6 @@ class PlacedUnix(GuestSide, PendingSyscalls):
         GuestSide.__init__(self, guest, arrival)
         PendingSyscalls.__init__(self)
         self.emulators.append(self)
-        self._links: set[str] = set()
-        """What /proc shows for the relayed sockets."""
-        self._named: set[str] = set()
-        self._lookups: set[str] = set()
         self._has_relays = asyncio.Event()
         if specs := [spec for spec in arrival.prepare.relays if spec.kind == "unix"]:
             sockets = guest.cleanup.enter_context(contextlib.closing(JailSockets(os.getpid())))
@@ -74,27 +71,23 @@ class PlacedUnix(GuestSide, PendingSyscalls):
             raise ValueError("only a connection can be relayed to a placed process")
         body, ours = sockets.pair(spec.socket_type, Credentials(*spec.peer))
         link = _link_to(body)
-        if any((*spec.paths, *spec.abstract)):
-            self._named.add(link)
         self._add_relay(GuestRelay(spec, body.detach(), link), ours, sockets)
 
     def _add_relay(self, relay: GuestRelay, ours: socket.socket, sockets: JailSockets) -> None:
-        self._links.add(relay.identity)
         self.guest.relays.by_number[relay.spec.relay] = relay
         relay.connect(ours, sockets, self.guest.post_output)
         self._has_relays.set()
 
     def _connect_name_service(self, sock: socket.socket, path: str) -> None:
+        self._forget_closed()
         with self._in_jail.one(socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as server:
             server.bind(b"")  # the kernel chooses an abstract name
             server.listen()
             sock.connect(server.getsockname())
             link, ours = _link_to(sock), server.accept()[0]
-        self._lookups.add(link)
-        self._named.add(link)
         number = random.randrange(FIRST_NEW, LAST_NEW)
         spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=socket.SOCK_STREAM)
-        self._add_relay(GuestRelay(spec, -1, link), ours, self._in_jail)
+        self._add_relay(GuestRelay(spec, -1, link, is_client=True), ours, self._in_jail)
         self.guest.post_output(NameServiceConnected(number, path))
 
     def handle(self, message: Message) -> None:
@@ -106,14 +99,24 @@ class PlacedUnix(GuestSide, PendingSyscalls):
         while await self._has_relays.wait():
             await next_beat(BEAT_S)
             self.guest.relays.release_closed_sockets(self.guest.jail.pids)
+            self._forget_closed()
             report_closed_connections(self.guest.relays)
+
+    def _forget_closed(self) -> None:
+        if any(relay.is_client for relay in self.guest.relays):
+            forget_closed_clients(self.guest.relays.by_number, self._in_jail, self.guest.post_output)
+
+    def _relay_of(self, call: InterceptedCall) -> GuestRelay | None:
+        """That of the socket in the call's first argument."""
+        link = _link_of(call)
+        return next((relay for relay in self.guest.relays if relay.spec.is_socket and relay.identity == link), None)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number in _ADDRESS_ARGUMENT:
             self._begin(listener, partial(self._reach, call), "address")
-        elif call.number == GETSOCKOPT and _link_of(call) in self._links:
+        elif call.number == GETSOCKOPT and self._relay_of(call):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "ask for the peer of a socket")
-        elif call.number in _GET_NAME and _link_of(call) in self._named:
+        elif call.number in _GET_NAME and (relay := self._relay_of(call)) and _has_names(relay):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "ask for the address of a socket")
         elif call.number in (GETSOCKOPT, *_GET_NAME):
             answer(listener, call, None)
@@ -147,7 +150,8 @@ class PlacedUnix(GuestSide, PendingSyscalls):
             return False
         try:
             with found[1] as sock:
-                if _link_to(sock) not in self._lookups:  # otherwise a signal has made the caller repeat the call
+                relay = self._relay_of(call)
+                if relay is None or not relay.is_client:  # otherwise a signal has made the caller repeat the call
                     self._connect_name_service(sock, path)
         except OSError:
             return False
@@ -170,6 +174,10 @@ def _link_of(call: InterceptedCall) -> str:
         return os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}")
     except OSError:
         return ""  # the kernel reports the error
+
+
+def _has_names(relay: GuestRelay) -> bool:
+    return relay.is_client or any((*relay.spec.paths, *relay.spec.abstract))
 
 
 def _link_to(sock: socket.socket) -> str:

@@ -67,11 +67,17 @@ def away(lab: PlacedLab, how: str) -> Iterator[NodeProcess]:
             yield process
 
 
+def open_files(lab: PlacedLab) -> int:
+    return sum(len(list(node.path_of("/proc").glob("[0-9]*/fd/*"))) for node in (lab.home, lab.host))
+
+
 @pytest.mark.parametrize("how", ["moved", "placed"])
 def test_a_process_that_is_away_gets_the_answers_of_nscd(lab: PlacedLab, how: str) -> None:
     with away(lab, how) as process:
         assert ask(process, LOOKUPS) == ANSWERS
-        assert ask(process, "{pwd.getpwnam('ada')[2] for _ in range(100)}") == "{4242}"
+        before = open_files(lab)
+        assert ask(process, "{pwd.getpwnam('ada')[2] for _ in range(200)}") == "{4242}"
+        lab.home.wait_for(lambda: open_files(lab) < before + 50, "the end of the relays")
         assert ask(process, IS_AWAY) == "True"
         migrate(lab.home, process, "home")
         assert ask(process, LOOKUPS) == ANSWERS
