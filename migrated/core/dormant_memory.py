@@ -23,6 +23,7 @@ class DormantMemory(NamedTuple):
     file: tuple[int, int]
     is_writable: bool
     label: str
+    is_nscd_cache: bool = False
 
 
 class DormantMapping(NamedTuple):

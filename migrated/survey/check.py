@@ -56,14 +56,16 @@ _NAMESPACE_WORDS = {
 }
 
 
-def survey(pid: int, *, for_move: bool = False) -> Survey:
+def survey(pid: int, *, for_move: bool = False, for_save: bool = False) -> Survey:
     """Survey `pid` and its descendants.  A descendant's reasons are listed only if the root has none.
 
-    `for_move`: deputies will remain, so unused descriptors and memory can stay behind.  Raises ProcessVanished.
+    `for_move`: deputies will remain, so unused descriptors and memory can stay behind.  `for_save`: only the caches
+    of nscd can.  Raises ProcessVanished.
     """
     found = _survey(pid, LeftAtHome(), for_move=for_move)
-    if for_move and Why.SHARED_MEMORY.is_among(found.reasons) and (left := dormant_memory(found)) is not None:
-        return _survey(pid, left, for_move=True)
+    left = dormant_memory(found) if (for_move or for_save) and Why.SHARED_MEMORY.is_among(found.reasons) else None
+    if left and (for_move or (not left.descriptors and all(one.memory.is_nscd_cache for one in left.mappings))):
+        return _survey(pid, left, for_move=for_move)
     return found
 
 

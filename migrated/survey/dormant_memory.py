@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from migrated.core.descriptor_uses import WATCHED_MAX
 from migrated.core.dormant_memory import DormantMapping, DormantMemory
 from migrated.core.memory_uses import RANGES_MAX
+from migrated.core.name_services import is_nscd_cache
 from migrated.core.page_runs import union
 from migrated.deputy.file_locks import read_file_locks
 from migrated.linux.cached_stat import stat_cached
@@ -61,7 +62,9 @@ def _untouched_mappings(pids: Collection[int]) -> list[DormantMapping]:
             is_in_use = status.st_mode & stat.S_ISVTX or (line.name not in caches and has_touched(pid, line))
             if is_in_use or not line.is_shared or is_below_mfs(pid, status.st_dev):
                 return []
-            memory = DormantMemory((status.st_dev, status.st_ino), bool(os.lstat(link).st_mode & stat.S_IWUSR), label)
+            is_of_nscd = line.name in caches and is_nscd_cache(line.name)
+            is_writable = bool(os.lstat(link).st_mode & stat.S_IWUSR)
+            memory = DormantMemory((status.st_dev, status.st_ino), is_writable, label, is_of_nscd)
             found.append(DormantMapping(pid, *line.bounds, int(line.offset, 16), line.protection, memory))
     return found
 

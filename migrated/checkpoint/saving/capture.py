@@ -22,6 +22,7 @@ from migrated.checkpoint.file.frames import PLACE, FrameWriter
 from migrated.checkpoint.file.records import FILES_MAX, JobFate, NamelessFile, SavedJob
 from migrated.checkpoint.saving.channels import capture_channels
 from migrated.checkpoint.saving.linked_files import nameless_uses, unify_names
+from migrated.checkpoint.saving.name_caches import replace_caches
 from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable, check_captured
 from migrated.checkpoint.saving.pages import PageSender
 from migrated.core.msgpack_paths import encode
@@ -76,6 +77,7 @@ class CapturedTree:
         snapshots = _take_snapshots(tree.pids, freezer)
         set_remaining_timeouts(snapshots, waits)
         self.states = states = {pid: snapshot.state for pid, snapshot in snapshots.items()}
+        self._cache_pages = replace_caches(states)
         unify_names(states, user)
         self.job = _describe(tree, states, user, self._channels.links)
         self.job.cpu = tree_usage(tree.pids[0], {}) if with_cpu_time else {}
@@ -95,6 +97,8 @@ class CapturedTree:
             out.add(frames.CHANNELS, encode(self._channels))
         if pages is not None:
             pages.send_rest(out)
+            for place, page in self._cache_pages.items():
+                out.add(frames.PAGES, PLACE.pack(*place), page)
             for file, fd in zip(self.job.nameless, self._nameless, strict=True):
                 for offset, data in data_in(fd, 0, file.size):
                     out.add(frames.DATA, PLACE.pack(file.copy, offset), data)

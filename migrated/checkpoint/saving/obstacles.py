@@ -57,7 +57,7 @@ class SavableTree:
     """A tree in which a survey has found no obstacle for `user`.  The constructor raises Unsavable, ProcessVanished."""
 
     def __init__(self, root: int, user: Credentials) -> None:
-        self.survey = found = survey(root)
+        self.survey = found = survey(root, for_save=True)
         self.pids = [one.facts.pid for one in found.all_processes]
         self.has_pid_namespace = is_restarter_as_init(found.facts.ppid)
         """Whether a restart has given it a PID namespace."""

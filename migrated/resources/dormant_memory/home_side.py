@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from migrated.core.compatibility import DORMANT_MEMORY_REVISION
 from migrated.core.dormant_memory import DormantMapping, DormantMemory, placeholder_number
-from migrated.core.name_services import as_if_collecting, is_nscd_cache
+from migrated.core.name_services import as_if_collecting
 from migrated.core.page_runs import union
 from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES, Call
@@ -46,8 +46,7 @@ class HomeDormantMemory(HomeSide):
                 if one.memory not in self._fds:
                     self._fds[one.memory] = self._hold(one)
             for number, (memory, fd) in enumerate(self._fds.items()):
-                is_cache = not memory.is_writable and is_nscd_cache(os.readlink(f"/proc/self/fd/{fd}"))
-                if is_cache and (page := as_if_collecting(os.pread(fd, PAGE_BYTES, 0))):
+                if memory.is_nscd_cache and (page := as_if_collecting(os.pread(fd, PAGE_BYTES, 0))):
                     self._pages[number] = page
             yield
 

@@ -12,6 +12,7 @@ import os
 import stat
 from collections.abc import Collection, Iterable, Mapping
 
+from migrated.core.name_services import SSSD_CACHES
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.file_users import FileKey, descends_from, is_data_file, mapped_files, open_files
 
@@ -22,6 +23,8 @@ def data_files(pids: Iterable[int], skipped: Collection[FileKey] = ()) -> dict[F
     for file, link in (item for pid in pids for item in open_files(pid).items()):
         with contextlib.suppress(OSError):  # closed meanwhile
             name = os.fsencode(os.readlink(link)).decode(errors="replace")
+            if name.startswith(SSSD_CACHES):  # its clients only map it, which fails on a host
+                continue
             if file not in skipped and is_data_file(name, stat_cached(link)) and os.lstat(link).st_mode & stat.S_IRUSR:
                 found[file] = name
     return found

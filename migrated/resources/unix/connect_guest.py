@@ -251,8 +251,9 @@ def forget_closed_clients(relays: dict[int, GuestRelay], sockets: JailSockets, p
     alive = {f"socket:[{inode}]" for inode in sockets.known()} if ended else set()
     for relay in ended:
         if relay.identity not in alive:
-            for end in filter(None, (relay.source, relay.sink)):
-                end.close()
+            for end in (relay.source, relay.sink):
+                if end is not None:
+                    end.close()
             del relays[relay.spec.relay]
             post(Closed(relay=relay.spec.relay))
 

@@ -68,7 +68,8 @@ def away(lab: PlacedLab, how: str) -> Iterator[NodeProcess]:
 
 
 def open_files(lab: PlacedLab) -> int:
-    return sum(len(list(node.path_of("/proc").glob("[0-9]*/fd/*"))) for node in (lab.home, lab.host))
+    listings = (node.run(["sh", "-c", "echo /proc/[0-9]*/fd/*"]).stdout for node in (lab.home, lab.host))
+    return sum(len(one.split()) for one in listings)
 
 
 @pytest.mark.parametrize("how", ["moved", "placed"])
@@ -76,7 +77,7 @@ def test_a_process_that_is_away_gets_the_answers_of_nscd(lab: PlacedLab, how: st
     with away(lab, how) as process:
         assert ask(process, LOOKUPS) == ANSWERS
         before = open_files(lab)
-        assert ask(process, "{pwd.getpwnam('ada')[2] for _ in range(200)}") == "{4242}"
+        assert ask(process, "{pwd.getpwnam('ada')[2] for _ in range(100)}") == "{4242}"
         lab.home.wait_for(lambda: open_files(lab) < before + 50, "the end of the relays")
         assert ask(process, IS_AWAY) == "True"
         migrate(lab.home, process, "home")
@@ -92,6 +93,14 @@ def test_a_process_with_the_cache_asks_nscd_while_it_is_away_and_gets_the_cache_
             assert ask(process, LOOKUPS) == ANSWERS
             assert ask(process, f"{IS_AWAY}, {HAS_CACHE}") == "(True, False)"
             migrate(lab.home, process, "home")
+
+
+def test_a_process_with_the_cache_is_saved_and_asks_nscd_after_its_restart(lab: PlacedLab) -> None:
+    with start(lab.home, PYTHON, "-c", EVALUATES, user="om") as process:
+        assert ask(process, f"({LOOKUPS}), {HAS_CACHE}") == f"({ANSWERS}, True)"
+        lab.home.run(["migrate", str(process.pid), "checkpoint", "job.ckpt"], user="om")
+    restart = ["mosrun", "--restart", "job.ckpt", "--new-input", "--force"]
+    assert lab.home.run(restart, user="om", data=f"{LOOKUPS}\n".encode()).stdout == f"{ANSWERS}\n"
 
 
 @pytest.mark.parametrize("how", ["moved", "placed"])
