@@ -7,6 +7,8 @@ that, so it also holds for a fast link that many moves share.  The library relea
 from __future__ import annotations
 
 import sys
+import time
+from collections.abc import Callable
 from typing import Final
 
 from migrated.linux.tcp_progress import TcpProgress
@@ -23,16 +25,23 @@ _USEFUL_SHARE: Final = 0.8
 _PAUSE_MAX: Final = 32
 _SLOW_BYTES_PER_S: Final = 200e6
 """For one connection.  One core compresses about 350 MB/s to a third, which saves time up to this rate."""
+_SAVED_MAX_S: Final = 0.02
+"""So much of the time saved earlier makes up for a record during which the thread had to wait for a processor."""
 _BACKLOG_BYTES: Final = 16 << 10
 """Less may only be waiting for a delayed acknowledgement."""
 
 
 class RecordCompressor:
-    """For one connection.  After each record that does not shrink, it leaves out twice as many as before."""
+    """For one connection.
 
-    def __init__(self) -> None:
-        self._context = zstd.ZstdCompressor(_LEVEL)
+    It pauses if a record does not shrink, or if compression has lately taken longer than sending would have, as with
+    some data and on a busy node.  Each pause in a row leaves out twice as many records.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._context, self._clock = zstd.ZstdCompressor(_LEVEL), clock
         self._pause = self._to_skip = 0
+        self._saved_s = _SAVED_MAX_S
 
     def compress(self, contents: memoryview, link: TcpProgress) -> bytes:
         """Returns nothing if `contents` is better sent as it is."""
@@ -41,12 +50,14 @@ class RecordCompressor:
         if self._to_skip:
             self._to_skip -= 1
             return b""
+        began_s = self._clock()
         frame = self._context.compress(contents, zstd.ZstdCompressor.FLUSH_FRAME)
-        if len(frame) <= _USEFUL_SHARE * len(contents):
-            self._pause = 0
-            return frame
-        self._pause = self._to_skip = min(max(1, 2 * self._pause), _PAUSE_MAX)
-        return b""
+        sending_s = len(contents) * link.busy_s / max(1, link.delivered_bytes)
+        saved_s = self._saved_s + sending_s - (self._clock() - began_s)
+        self._saved_s = min(max(0.0, saved_s), _SAVED_MAX_S)
+        has_shrunk = len(frame) <= _USEFUL_SHARE * len(contents)
+        self._pause = self._to_skip = 0 if has_shrunk and saved_s > 0 else min(max(1, 2 * self._pause), _PAUSE_MAX)
+        return frame if has_shrunk else b""
 
 
 def decompress(frame: memoryview, size_bytes: int) -> bytes:

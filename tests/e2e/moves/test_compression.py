@@ -35,7 +35,7 @@ def nodes(run_label: str) -> Iterator[list[Node]]:
 def holder(home: Node, megabytes: int) -> NodeProcess:
     home.wait_for(lambda: [*clusters.map_states(home).values()].count("alive") == 2, "the other nodes")
     process = start(home, PYTHON, "/tmp/memory.py", user="om")
-    assert ask(process, f"text {megabytes}") == "ok"
+    assert ask(process, f"padded {megabytes}") == "ok"
     return process
 
 

@@ -47,9 +47,10 @@ def obey(order: str, size: str = "0") -> object:
             blocks.append(block := mmap.mmap(-1, int(size) * MB, mmap.MAP_PRIVATE))
             scramble(block) if order == "random" else block.write(bytes(len(block)))
             sums.update(checksums())
-        case "text":  # shrinks to about a third
+        case "padded":  # shrinks to a quarter
             blocks.append(block := mmap.mmap(-1, int(size) * MB, mmap.MAP_PRIVATE))
-            block.write(os.urandom(len(block) // 4).hex().encode("utf-16-le"))
+            for _ in range(len(block) // 4096):
+                block.write(os.urandom(1024).ljust(4096))
             sums.update(checksums())
         case "heap":
             blocks.extend(os.urandom(MB // 16) for _ in range(int(size) * 16))  # below malloc's threshold for mmap

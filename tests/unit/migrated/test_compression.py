@@ -1,5 +1,6 @@
 """Records are compressed only where that saves time, and a frame must hold exactly what its record says."""
 
+import itertools
 import os
 
 import pytest
@@ -27,11 +28,17 @@ def test_nothing_is_compressed_for_a_link_that_is_not_the_limit(link: TcpProgres
 
 
 def test_random_data_is_sent_as_it_is_and_compression_resumes_after_it() -> None:
-    compressor = RecordCompressor()
+    compressor = RecordCompressor(clock=lambda: 0.0)
     assert not any(compressor.compress(RANDOM, GIGABIT) for _ in range(200))
     shrunk = [bool(compressor.compress(TEXT, GIGABIT)) for _ in range(40)]
     assert not shrunk[0]
     assert all(shrunk[32:])
+
+
+@pytest.mark.parametrize(("takes_s", "tried"), [(0.001, range(1000, 1001)), (0.005, range(20, 50))])
+def test_compression_that_is_slower_than_the_link_is_seldom_tried(takes_s: float, tried: range) -> None:
+    compressor = RecordCompressor(clock=itertools.count(0.0, takes_s).__next__)  # sending takes 1.1 ms
+    assert sum(bool(compressor.compress(TEXT, GIGABIT)) for _ in range(1000)) in tried
 
 
 @pytest.mark.parametrize(
