@@ -38,7 +38,7 @@ def work(task: Task) -> Result:
     return number, os.getpid(), _LIBC.sched_getcpu(), payload
 
 
-def _import_dask(address: str) -> Any:
+def import_dask(address: str) -> Any:
     """dask would find its own address by connecting a socket to a public name server."""
     distributed = importlib.import_module("distributed")
     if not hasattr(distributed.utils, "_get_ip"):
@@ -56,7 +56,7 @@ def _mapper(kind: str, workers: int, address: str) -> Callable[[list[Task]], Ite
     if kind == "joblib":
         joblib = importlib.import_module("joblib")
         return lambda tasks: joblib.Parallel(workers)(map(joblib.delayed(function), tasks))
-    client = _import_dask(address).Client(f"tcp://{address}:{DASK_PORT}")
+    client = import_dask(address).Client(f"tcp://{address}:{DASK_PORT}")
     client.wait_for_workers(workers)
     return lambda tasks: client.gather(client.map(function, tasks, pure=False))
 
@@ -77,7 +77,7 @@ def _serve(kind: str, workers: int, address: str) -> None:
 
 if __name__ == "__main__":
     if sys.argv[1].startswith("dask_"):
-        _import_dask(sys.argv[-1])
+        import_dask(sys.argv[-1])
         importlib.import_module(f"distributed.cli.{sys.argv[1]}").main([*sys.argv[2:-1], "--host", sys.argv[-1]])
     else:
         _serve(sys.argv[1], int(sys.argv[2]), sys.argv[3])
