@@ -21,7 +21,7 @@ JOBS = (
     "make,pipeline,stop-file,wide-checkpoint,1.5:crash,8.6:return",
     "xargs,pipeline,stop-file,placed,asyncio,wide-checkpoint,0.4:point,2.4:move,4.9:crash,7.0:return",
     "fork-pool,large-file,wide,unused-page,0.7:cut,6.4:return",
-    slow("fork-pool,stop-file,wide,0:slow,0.5:home,1:move,2:point,3:crash,8:return"),
+    slow("consumers,stop-file,wide,0:slow,0.5:home,1:move,2:point,3:crash,8:return"),
     slow("fork-pool,turns-by-semaphore,wide,8:finish"),
     slow("xargs,turns-by-file,placed,8:finish"),
     pytest.param("xargs,sanitizer,stop-file,2:home,2.1:interrupt", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),
