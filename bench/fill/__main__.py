@@ -10,7 +10,6 @@ simulation with a real run on virtual nodes that claim so many processors.  Need
 from __future__ import annotations
 
 import argparse
-import statistics
 
 from bench import rig
 from bench.fill import costs, real
@@ -21,11 +20,10 @@ from tests.support import toolsets
 
 _COMMAND = "python -m bench.fill"
 _RATES_MBIT, _NODES, _CPUS = (1000, 10_000), (4, 16), 16
-_SEEDS = 1, 2, 3
 
 
 def _simulated_s(shape: Shape, unit: PoolCosts) -> float:
-    return statistics.median(PoolStart(shape, unit, seed).until_full().seconds for seed in _SEEDS)
+    return PoolStart(shape, unit).until_full().seconds
 
 
 def _cells(cost: Cost) -> list[str]:
