@@ -53,7 +53,7 @@ class HeldProcess:
 
     def __init__(self, caught: Caught, report: Callable[[FromPlacer], None]) -> None:
         self.pid, self.node, self.is_ordered = caught.pid, caught.node, caught.is_ordered
-        self.may_fork = caught.may_fork
+        self.may_fork, self.is_worker = caught.may_fork, caught.is_worker
         self.profile = read_profile(caught.pid)
         self.pidfd = os.pidfd_open(caught.pid)
         self._caught = caught

@@ -30,6 +30,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     also tells this wait from any other of that PID.  `is_ordered`: its user has asked for that node.
     `has_same_processor`: a compiler would detect the same processor there.  `extra_ns`: for how long after the
     deadline the catcher waits for a placer that is not silent.  `may_fork`: it may have children on its host.
+    `is_worker`: see `JobStart`.
     """
 
     pid: int
@@ -41,6 +42,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     may_fork: bool = True
     is_compiler: bool = False
     """Only for a placer of c0c5855f.  Later ones look up the profile of the process."""
+    is_worker: bool = False
 
 
 class OpenHosts(msgspec.Struct, tag="OpenHosts"):

@@ -21,6 +21,7 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.recall import Cause
+from migrated.core.recovery.schedule import expected_cost_s
 from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
@@ -91,7 +92,9 @@ class JobAtHome:
         order = StartJob(session.job, program, (0, 0), b"", may_fork=self._held.may_fork)
         if self._is_watched:  # a host of c3951ee9 does not know `forks`, and recalls it before the first
             order.may_fork, order.forks = False, STEP - 1  # a placeholder parent may take one PID
-        start = JobStart(order, self._host.files, self._need_deputy, lockers=self._host.lock_router.lockers)
+        start = JobStart(
+            order, self._host.files, self._need_deputy, self._held.is_worker, lockers=self._host.lock_router.lockers
+        )
         home = JobState(self._site, start, pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
@@ -137,6 +140,8 @@ class JobAtHome:
         def screen(message: Message) -> bool:
             if self._is_watched and isinstance(message, UsageReport) and workers.asks_for_recall(message):
                 recall(Cause.WORKERS)
+            if self._held.is_worker and isinstance(message, UsageReport) and home.points.schedule is not None:
+                home.points.schedule.expect(expected_cost_s(message.rss_bytes))
             return supervisor.screen(message)
 
         self._dispatcher = dispatcher = HomeDispatcher(home, session, screen)
@@ -225,6 +230,7 @@ class JobAtHome:
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
             outlook=home.outlook,
+            locks=home.worker.lock_use,
             failed_recall=home.failed_recall,
         )
 
@@ -237,11 +243,14 @@ def _diagnostics_of(home: JobState) -> Key | None:
 
 
 def _schedule_points(home: JobState) -> None:
-    """Most jobs end soon, and are cheap to repeat.  So their exec is their only point until they are old."""
+    """Most jobs end soon, and are cheap to repeat.  So their exec is their only point until they are old.
+
+    A worker gives up that point with its first task, and so gets further ones as early as a moved worker does.
+    """
     points = home.points
     points.confirm(is_supported=True)
     points.young_until_s = now() + YOUNG_S
-    if points.schedule is not None:
+    if points.schedule is not None and not home.placement.is_worker:
         points.schedule.postpone(now() + min(points.terms.interval_s, UNPROTECTED_S))
 
 

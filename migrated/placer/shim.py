@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -58,6 +59,7 @@ class PlacerShim:
         self._jobs: dict[int, JobAtHome] = {}
         """The newest job of each PID.  One that has come home may still feed a pipe when it is placed again."""
         self._running = 0
+        self._shared_out_s = self._share_s = 0.0
         self._mfs_settings = recorded_settings(Path(spec.run_dir))
 
     async def run(self, on_ready: Callable[[], None]) -> None:
@@ -127,7 +129,7 @@ class PlacerShim:
             case JobHomeRequest(pid=pid):
                 return await self._job(pid).bring_home(progress, may_be_inexact=request.may_be_inexact)
             case JobStatusRequest(pid=pid):
-                return self._job(pid).status()
+                return msgspec.structs.replace(self._job(pid).status(), serving_s=self._serving_s())
             case SettingsRequest():
                 self._renew(msgspec.structs.replace(self._spec, **msgspec.structs.asdict(request)))
                 return NoResult()
@@ -137,6 +139,12 @@ class PlacerShim:
                 return NoResult()
             case _:
                 return StandingLinks([host.migration_id for host in self._hosts])
+
+    def _serving_s(self) -> float:
+        """The jobs share links and threads, so each counts an equal part of this process's CPU time."""
+        before_s, self._shared_out_s = self._shared_out_s, time.process_time()
+        self._share_s += (self._shared_out_s - before_s) / self._running
+        return self._share_s
 
     def _renew(self, spec: PlacerSpec) -> None:
         mfs_settings = recorded_settings(Path(spec.run_dir))

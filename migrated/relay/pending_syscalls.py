@@ -25,6 +25,11 @@ class PendingSyscalls:
         """Whether a call is still unanswered."""
         return bool(self._tasks)
 
+    def abandon(self) -> None:
+        """The guest has ended, but its shim goes on: end the tasks that wait for an answer."""
+        for task in self._tasks:
+            task.cancel()
+
     def _begin(self, listener: int, answering: Callable[[int], Coroutine[Any, Any, None]], name: str) -> None:
         """Start a task that runs `answering` with a duplicate of the seccomp descriptor `listener`.
 

@@ -163,7 +163,7 @@ class ShimStatus(msgspec.Struct):
     bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
     `kept_for_s`: see HomeLease; None from a shim of an earlier release.  `outlook`: if its host were lost.
     `locks`: None unless it shares semaphores with processes at home.  `failed_recall`: the sentence about a recall
-    for which it waits.
+    for which it waits.  `serving_s`: from a placer, a clock of the CPU time that it spends on each of its jobs.
     """
 
     state: str
@@ -187,6 +187,7 @@ class ShimStatus(msgspec.Struct):
     locks: LockUse | None = None
     failed_recall: str = ""
     swap_bytes: int = 0
+    serving_s: float | None = None
 
 
 class NoResult(msgspec.Struct, frozen=True):

@@ -30,6 +30,8 @@ class PointSchedule:
         self._allowed_s = now_s + cost_s / terms.share
         self._quiet_since_s = self._holds_from_s = now_s
         self._failures = 0
+        self._arrived_s: float | None = now_s
+        """None once a point has been taken."""
 
     def is_due(self, now_s: float, point_s: float | None, *, is_wanted: bool) -> bool:
         """Whether to take a point now.
@@ -56,6 +58,12 @@ class PointSchedule:
         """Take no point before this time."""
         self._allowed_s = max(self._allowed_s, until_s)
 
+    def expect(self, cost_s: float) -> None:
+        """The job has grown since its arrival.  Its first point comes as if it had arrived with that size."""
+        if self._arrived_s is not None and cost_s > self._cost_s:
+            self._cost_s = cost_s
+            self.postpone(self._arrived_s + cost_s / self._terms.share)
+
     def may_hold(self, now_s: float) -> bool:
         """Whether output may be held now."""
         return now_s >= self._holds_from_s and self._terms.hold_s > 0
@@ -66,7 +74,7 @@ class PointSchedule:
 
     def note_point(self, now_s: float, cost_s: float) -> None:
         """A point that took `cost_s` is complete."""
-        self._cost_s = cost_s
+        self._cost_s, self._arrived_s = cost_s, None
         self._allowed_s = now_s + cost_s / self._terms.share
 
     def note_end(self, now_s: float, valid_s: float) -> None:

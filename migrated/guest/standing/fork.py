@@ -81,6 +81,7 @@ class ForkBodyMaker(BodyMaker):
                 needs.job_terminal,
                 {} if is_answered else order.parents_names,
                 stats=needs.intercepts_stats,
+                polls=needs.intercepts_polls,
                 may_fork=order.may_fork,
                 covers=covers,
             )

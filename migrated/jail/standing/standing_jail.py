@@ -139,6 +139,7 @@ class StandingJail:
         parents_names: Mapping[str, bytes] | None = None,
         *,
         stats: bool = True,
+        polls: bool = False,
         may_fork: bool = True,
         covers: Mapping[str, str] | None = None,
     ) -> PlacedJob:
@@ -164,7 +165,12 @@ class StandingJail:
                     number=next(self._numbers),
                     children=children,
                     seccomp_filter=placed_filter(
-                        start.pid, children, stats=stats, may_fork=may_fork, for_compilers=self.spec.for_compilers
+                        start.pid,
+                        children,
+                        stats=stats,
+                        polls=polls,
+                        may_fork=may_fork,
+                        for_compilers=self.spec.for_compilers,
                     ),
                     go_fd=go_fd,
                     cgroup_fd=cgroup_fd,

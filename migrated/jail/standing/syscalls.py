@@ -15,7 +15,17 @@ from typing import Final
 from migrated.core import syscall_filter
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
-from migrated.core.syscall_table import AFTER_VFORK, ANYWHERE, AT_HOME, EMULATED, RECALL, STATS_OPTION, TABLE, entry_for
+from migrated.core.syscall_table import (
+    AFTER_VFORK,
+    ANYWHERE,
+    AT_HOME,
+    EMULATED,
+    POLLS_OPTION,
+    RECALL,
+    STATS_OPTION,
+    TABLE,
+    entry_for,
+)
 
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX = 0x21, 1
@@ -145,13 +155,15 @@ def entries_of(*, may_fork: bool, for_compilers: bool = False) -> syscall_filter
     return placed_entry_for if may_fork else childless_entry_for
 
 
-def placed_filter(pid: int, children: range, *, stats: bool, may_fork: bool, for_compilers: bool = False) -> bytes:
-    """The seccomp filter of the job `pid`.  `stats`: intercept the calls that file identity needs.
+def placed_filter(
+    pid: int, children: range, *, stats: bool, may_fork: bool, polls: bool = False, for_compilers: bool = False
+) -> bytes:
+    """The seccomp filter of the job `pid`.  `stats`: intercept the calls that file identity needs.  `polls`: poll(2).
 
     A filter cannot see whether clone3(2) creates a thread or a process.  If it is missing, its callers use clone(2).
     """
     options, entries = (
-        frozenset([STATS_OPTION] if stats else []),
+        frozenset([STATS_OPTION] * stats + [POLLS_OPTION] * polls),
         entries_of(may_fork=may_fork, for_compilers=for_compilers),
     )
     program = syscall_filter.compile_filter([pid], children, options, allows_i386=False, entries=entries)

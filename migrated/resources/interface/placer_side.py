@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import contextlib
+import errno
+import os
+import stat
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
+from io import FileIO
 from pathlib import Path
 
 from migrated.core.file_locks import LockReply, LockRequest
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.credentials import acting_as
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.probe.fds import Descriptor
 from migrated.resources.interface.home import Home
@@ -27,12 +35,14 @@ class JobStart:
     `files` and `lockers` belong to the host's file server.
     `need_deputy` has the held process turned into the usual deputy soon.
     A kind sets `needs_other_ends` in `classify` to have `HomeRelays.other_ends` filled, which takes milliseconds.
+    `is_worker`: it is the worker of a pool, which may open semaphores and map files for reading.
     `cpu_s`: what the body and its children have used, once it has ended.
     """
 
     order: StartJob
     files: InheritedFiles
     need_deputy: Callable[[], None]
+    is_worker: bool = False
     needs_other_ends: bool = False
     cpu_s: float = 0.0
     lockers: DeputyLockers = field(default_factory=dict)
@@ -55,6 +65,23 @@ class PlacerSide(HomeSide):
     def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         """Like `Check.classify`, for the held process.  Refuse the descriptors of this kind that cannot be served."""
         return descriptors
+
+    @contextlib.asynccontextmanager
+    async def found_file(self, path: str, inode: int) -> AsyncIterator[str]:
+        """A link in /proc to a regular file that the job has open, found with its user's rights.  Raises OSError.
+
+        The file server's descriptor would not do: it may be that of another job, and be closed at any moment.
+        """
+
+        def find() -> FileIO:
+            with acting_as(self.home.user):
+                return FileIO(path, opener=lambda name, _: os.open(name, os.O_PATH | os.O_NOFOLLOW))
+
+        with await asyncio.to_thread(find) as file:
+            status = stat_cached(link := f"/proc/self/fd/{file.fileno()}")
+            if not stat.S_ISREG(status.st_mode) or status.st_ino != inode:
+                raise FileNotFoundError(errno.ENOENT, "another file has taken its name", path)
+            yield link
 
     # While the job's exec is a valid recovery point.
 

@@ -16,6 +16,7 @@ from migrated.resources.interface.standing_site import per_job
 from migrated.resources.mappings.guest_side import GuestMappings
 from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
 from migrated.resources.mappings.placed_side import PlacedMappings
+from migrated.resources.mappings.placer_side import PlacerMappings
 from omprotocol.reason import Reason
 
 
@@ -35,4 +36,6 @@ class MappingsCheck(Check):
         return []
 
 
-MAPPINGS = Resource("mappings", MappingsCheck, HomeMappings, GuestMappings, placed=per_job(PlacedMappings))
+MAPPINGS = Resource(
+    "mappings", MappingsCheck, HomeMappings, GuestMappings, placer=[PlacerMappings], placed=per_job(PlacedMappings)
+)

@@ -1,4 +1,4 @@
-"""Keeps a placed job away for the shared mappings of files that its profile explains.  Any other causes a recall.
+"""Keeps a placed job away for the shared mappings of files that its profile explains.  Home judges any other.
 
 A program that can do without the mapping of its output is told that the file system has none; writing also takes fewer
 requests.  A mapping is allowed if no other process can use the file while it changes, so that no page need be shared.

@@ -36,7 +36,8 @@ class PlacerPipes(PlacerSide, HomePipes):
                 raise refusal_of(entry, "a pipe in packet mode")
             if entry.has_tokens and entry.kind == "pipe":
                 continue
-            if entry.is_parted or entry.key in internal:
+            is_queue = entry.is_parted and self.placement.is_worker
+            if (entry.is_parted or entry.key in internal) and not is_queue:
                 raise refusal_of(entry, "a pipe of which it has both ends")
             if entry.access == os.O_RDONLY and not _is_at_end(pid, entry):
                 self.placement.needs_other_ends = True

@@ -6,8 +6,9 @@ import asyncio
 import contextlib
 import errno
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from typing import ClassVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
@@ -38,9 +39,16 @@ from migrated.wire.messages import Message
 
 
 class GuestSemaphores(GuestSide, PendingSyscalls):
-    handles = (SemaphoreResult, SemaphoreReady, QueueResult, PipeFilled, PipeData, EndOfInput)
+    handles: ClassVar[tuple[type[Message], ...]] = (
+        SemaphoreResult,
+        SemaphoreReady,
+        QueueResult,
+        PipeFilled,
+        PipeData,
+        EndOfInput,
+    )
     relayed = (RELAY_KIND,)
-    syscalls = (GETSID, *POLLS)
+    syscalls: ClassVar[Collection[int]] = (GETSID, *POLLS)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         GuestSide.__init__(self, guest, arrival)

@@ -8,7 +8,7 @@ import errno
 import os
 from collections.abc import Collection, Coroutine, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.lock_use import LockMeter
@@ -64,7 +64,7 @@ _CALLS_MAX: Final = 16
 
 
 class HomeSemaphores(HomeSide):
-    handles = (SemaphoreCall, QueueCall, PipeWanted, Data)
+    handles: ClassVar[tuple[type[Message], ...]] = (SemaphoreCall, QueueCall, PipeWanted, Data)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -76,6 +76,10 @@ class HomeSemaphores(HomeSide):
         self._announcing: set[GuardedSource] = set()
         self._is_idle = False
         self._meter = LockMeter()
+
+    @property
+    def _is_used(self) -> bool:
+        return bool(self.semaphores)
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
         if source is not None:
@@ -103,7 +107,7 @@ class HomeSemaphores(HomeSide):
         self._hook(freezer, list(mapped))
 
     def describe(self, prepare: Prepare, move: Move) -> None:
-        if self.semaphores:
+        if self._is_used:
             guarded = [relay.number for relay in self._guarded()]
             prepare.add(SemaphoresAtHome(self._addresses if move.source is None else {}, guarded, serves_queues=True))
             prepare.relays.append(RelaySpec(LAST_NEW, "", RELAY_KIND, inward=False, outward=False))
@@ -120,7 +124,7 @@ class HomeSemaphores(HomeSide):
         self._session = session
         self._stalled_since.clear()
         self._meter = LockMeter()
-        self.home.worker.lock_use = self._meter.use if self.semaphores else None
+        self.home.worker.lock_use = self._meter.use if self._is_used else None
         for relay in self._guarded():
             if relay.source is not None:
                 relay.source.close()
@@ -240,7 +244,7 @@ class HomeSemaphores(HomeSide):
 
     def _guarded(self) -> list[HomeRelay]:
         lent = [relay for relay in self.home.relays.of("pipe") if relay.inward and relay.is_lent]
-        return [relay for relay in lent if not relay.descriptor.has_tokens] if self.semaphores else []
+        return [relay for relay in lent if not relay.descriptor.has_tokens] if self._is_used else []
 
     def _is_read_ahead(self, relay: HomeRelay) -> bool:
         others = self.home.relays.other_ends.get(relay.descriptor.key, [])

@@ -19,6 +19,8 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.pools.guest_side import GuestSemaphores
 from migrated.resources.pools.home_side import HomeSemaphores
+from migrated.resources.pools.placed_side import set_up_pools
+from migrated.resources.pools.placer_side import PlacerSemaphores
 from migrated.resources.pools.semaphores.hooks import NO_LIBRARY
 from migrated.resources.pools.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
 from omprotocol.reason import NO_REASON, Reason
@@ -46,4 +48,6 @@ def _obstacle(pid: int, line: MapsLine, descriptors: list[Descriptor]) -> Reason
     return Why.SHARED_MEMORY() if is_open or status.st_size != SEMAPHORE_BYTES else NO_REASON
 
 
-POOLS = Resource("pools", SemaphoresCheck, HomeSemaphores, GuestSemaphores)
+POOLS = Resource(
+    "pools", SemaphoresCheck, HomeSemaphores, GuestSemaphores, placer=[PlacerSemaphores], placed=set_up_pools
+)

@@ -77,6 +77,25 @@ class SemaphoreResult(Message, tag="SemaphoreResult"):
         return self.result == -errno.EAGAIN
 
 
+class SemaphoreWanted(Message, tag="SemaphoreWanted"):
+    """From the host: a thread of a placed worker is about to map this semaphore.  It may just have made the file."""
+
+    is_observable = True
+    is_harmless = True
+    thread: int
+    inode: int
+    path: bytes
+
+
+class SemaphoreOpened(Message, tag="SemaphoreOpened"):
+    """From home: the answer to SemaphoreWanted.  Without a number for the semaphore, the worker has to come home."""
+
+    delivery = Delivery.URGENT
+    is_harmless = True
+    thread: int
+    semaphore: int | None
+
+
 class SemaphoreReady(Message, tag="SemaphoreReady"):
     """From home: the threads that wait at this semaphore are to repeat their calls."""
 

@@ -16,6 +16,7 @@ import struct
 from collections.abc import Mapping
 from typing import Final
 
+from migrated.core.syscall_rules import SCRATCH_MARK
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import read_memory
@@ -39,6 +40,14 @@ def map_substitutes(main: Tracee, numbers: Mapping[int, int]) -> None:
             main.write(address, _LAYOUT.pack(_HEAD, _new_wakes(), number))
     finally:
         main.put_back()
+
+
+def new_substitute(thread: Tracee, number: int) -> int:
+    """Have a prepared thread map a substitute anywhere, and return its address.  Raises OSError, ProcessGone."""
+    kind = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED | mmap.MAP_ANONYMOUS
+    address = thread.call(Call.MMAP, 0, PAGE_BYTES, *kind, SCRATCH_MARK, 0)
+    thread.write(address, _LAYOUT.pack(_HEAD, _new_wakes(), number))
+    return address
 
 
 def map_at(main: Tracee, address: int, flags: int, fd: int) -> None:
