@@ -26,6 +26,7 @@ LEAST_WINDOW_S = 3.0
 LONGEST_WINDOW_S = 30.0
 START_CPU_S = 3.0  # a process is starting until it has used this much, or has been away for LONGEST_WINDOW_S
 LOADING_BYTES_PER_S = 30e6  # a large process first waits for its mapped files, however long it has run at home
+GROWTH = 1.05  # a placed worker is still loading its libraries if it has grown by this factor between two reports
 ALIKE, ENDING_S = (
     0.15,
     2.5,
@@ -49,6 +50,7 @@ class _Sent:
         "first",
         "group",
         "home_cpu_s",
+        "is_placed",
         "last",
         "left_at",
         "node",
@@ -58,18 +60,24 @@ class _Sent:
         "since",
     )
 
-    def __init__(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
-        self.node = node
+    def __init__(self, node: int, program: str, now: float) -> None:
+        self.node, self.program = node, program
+        self.is_placed, self.demand, self.group = True, 1.0, 0
+        self.rss_bytes = self.home_cpu_s = self.ends_by = 0.0
+        self.first: AwaySample | None = None
+        self.last: AwaySample | None = None
+        self.born_at = self.since = self.read_at = self.left_at = now
+
+    def note_move(self, tracked: TrackedProcess, serving_s: float | None) -> None:
+        """It has run at home first."""
+        self.is_placed = False
         self.demand = min(1.0, tracked.demand)  # hosts of earlier releases report the run delay of one thread
-        self.program = tracked.sample.program if tracked.sample is not None else ""
-        self.group = tracked.sample.group if tracked.sample is not None else 0
-        self.rss_bytes = tracked.sample.rss_bytes if tracked.sample is not None else 0.0
+        if (sample := tracked.sample) is not None:
+            self.program, self.group, self.rss_bytes = sample.program, sample.group, sample.rss_bytes
         # On its host the counters of a process start at zero.
-        self.first = None if serving_s is None else AwaySample(tracked.pid, node, serving_s=serving_s)
+        self.first = None if serving_s is None else AwaySample(tracked.pid, self.node, serving_s=serving_s)
         self.last = self.first
-        self.born_at, self.ends_by = tracked.arrived_at - tracked.base_age_s, 0.0
-        self.home_cpu_s = tracked.local_cpu_s
-        self.since = self.read_at = self.left_at = now
+        self.born_at, self.home_cpu_s = tracked.arrived_at - tracked.base_age_s, tracked.local_cpu_s
 
 
 class _Trial:
@@ -112,9 +120,14 @@ class Returns:
 
         `serving_s`: the CPU time of its home shim so far, if known.
         """
-        sent = self._sent[(subtree or tracked).pid] = _Sent(tracked, node, serving_s, now)
+        sent = self._sent[(subtree or tracked).pid] = _Sent(node, "", now)
+        sent.note_move(tracked, serving_s)
         if subtree is not None and subtree.descendants:
             sent.demand, sent.rss_bytes = min(1.0, subtree.demand), subtree.rss_bytes
+
+    def placed(self, pid: int, node: int, program: str, now: float) -> None:
+        """Follow the worker of a pool that has started on `node`."""
+        self._sent[pid] = _Sent(node, program, now)
 
     def ended(self, pid: int, now: float) -> bool:
         """If a process that was sent away has exited, take it off its host's load and return True."""
@@ -206,6 +219,8 @@ class Returns:
         loading_s = min(sent.rss_bytes / LOADING_BYTES_PER_S + by_link_s, LONGEST_WINDOW_S / 2)
         is_starting = sent.home_cpu_s + sample.cpu_s < START_CPU_S and read_at - sent.left_at < LONGEST_WINDOW_S
         is_starting |= sample.cpu_s < START_CPU_S and last_read_at + REPORT_S - sent.left_at < loading_s
+        is_importing = sent.is_placed and last is not None and sample.rss_bytes > GROWTH * last.rss_bytes
+        is_starting |= is_importing and read_at - sent.left_at < LONGEST_WINDOW_S
         if first is None or is_starting or has_paused or has_lost_task or window_s > LONGEST_WINDOW_S:
             sent.first, sent.since = sample, read_at
             return None

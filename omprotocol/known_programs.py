@@ -150,6 +150,10 @@ SPAWNED_WORKER: Final = re.compile(
     rb"from multiprocessing\.(spawn|forkserver) |\.popen_loky_posix$|\.resource_tracker "
 )
 """Is found in an argument of the workers and helpers that Python's `multiprocessing` and loky spawn."""
+POOL_WORKER: Final = re.compile(
+    rb"^from multiprocessing\.spawn import |\.popen_loky_posix$|^import sys;exec\(eval\(sys\.stdin\.readline"
+)
+"""Is found in an argument of the workers that `multiprocessing`, loky and pytest-xdist start, but of no helper."""
 JOBSERVER_VARIABLES: Final = (b"MAKEFLAGS=", b"CARGO_MAKEFLAGS=")
 """The entries of an environment that may name make's jobserver."""
 BATCH_JOB_VARIABLES: Final = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")

@@ -18,6 +18,7 @@ install_optional "the tests" "
 /usr/bin/octave-cli=octave
 /usr/lib/python3*/*-packages/joblib=python3-joblib
 /usr/lib/python3*/*-packages/multiprocess=python3-multiprocess
+/usr/lib/python3*/*-packages/xdist=python3-pytest-xdist
 /usr/bin/btrfs:/bin/btrfs=btrfs-progs
 /usr/sbin/mkfs.xfs:/sbin/mkfs.xfs=xfsprogs
 /usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs

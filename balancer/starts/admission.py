@@ -70,6 +70,8 @@ class StartTicket(msgspec.Struct, eq=False):
     """The size of what a compiler translates, which stands for its duration; 0 if unknown."""
     barred: Container[int] = ()
     """The hosts that are too slow for it."""
+    planned_node: int | None = None
+    """For the worker of a pool; see `PoolPlans`."""
 
 
 class _Waiting(NamedTuple):
@@ -153,9 +155,10 @@ class Admission:
             ticket, since = queue.first, queue.oldest.since
             links = queue.tickets[ticket].links
             # The jobs of a queue give up on a link one by one, or home would get them all.
-            waits_since = since if self.is_running(ticket.build) else max(since, queue.admitted_at)
+            is_steered = self.is_running(ticket.build) or ticket.planned_node is not None
+            waits_since = since if is_steered else max(since, queue.admitted_at)
             node = self._choose(ticket, links, now, may_await_link=now < waits_since + link_wait_s)
-            if node is None and self._slots.has_idle_cpu_at_home and not ticket.ordered_node:
+            if node is None and self._slots.has_idle_cpu_at_home and not (ticket.ordered_node or ticket.planned_node):
                 node = HOME  # a slow processor is better than a wait
             if node is None:
                 keys.remove(key)
@@ -175,8 +178,7 @@ class Admission:
         starts = len(self._starting) // placers_for(slots.home.cpus)
         if is_patient and starts >= STARTS_MAX and not slots.has_room_at_home:
             return None
-        ordered = ticket.ordered_node
-        better = [ordered] if ordered else slots.better_hosts(now, ticket.allowed, ticket.need_bytes, ticket.barred)
+        better = self._hosts_for(ticket, now)
         linked = links.open_nodes()
         per_cpu = 2 if self._mean_cpu_s.get(ticket.build, SHORT_JOB_S) < SHORT_JOB_S else 1
         node = next((one for one in better if one in linked and (not is_patient or self._has_slot(one, per_cpu))), HOME)
@@ -194,6 +196,14 @@ class Admission:
             return None
         ticket.had_no_link = bool(better)
         return HOME
+
+    def _hosts_for(self, ticket: StartTicket, now: float) -> list[int]:
+        if ticket.ordered_node:
+            return [ticket.ordered_node]
+        if (node := ticket.planned_node) is None:
+            return self._slots.better_hosts(now, ticket.allowed, ticket.need_bytes, ticket.barred)
+        hosts = self._slots.room_on_hosts(now, ticket.allowed, ticket.need_bytes)
+        return [host.node for host, _ in hosts if host.node == node]
 
     def _has_slot(self, node: int, per_cpu: int) -> bool:
         """The lower count leaves out both the jobs of other homes and those that sleep."""

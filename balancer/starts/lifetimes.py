@@ -64,6 +64,16 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
         """A compiler is learned for all kinds of run, but each kind is judged and rests by itself."""
         return Executable(self.path) if self.profile.has_compiler_arguments else self
 
+    @property
+    def workers(self) -> Executable:
+        """Stands for the workers of this program's pools.  They are announced and not learned, but can rest."""
+        return Executable(self.path, ~self.variant)
+
+    @property
+    def is_worker(self) -> bool:
+        """Whether it is the `workers` of a program."""
+        return self.variant < 0
+
 
 class BusyJob(msgspec.Struct, frozen=True):
     """A process that wants a processor.  `parents_program` is None if it cannot be read.
@@ -228,13 +238,15 @@ class Lifetimes:
     def note(self, run: PlacedRun, now: float) -> ProgramRest | None:
         """Take the result of a run.  Returns the rest on all hosts that it begins, if any."""
         key = run.uid, run.program
-        if run.program.learned_as not in self._programs or self.rest_of(*key, now) is not None:
+        is_learned = run.program.learned_as in self._programs
+        if not (is_learned or run.program.is_worker) or self.rest_of(*key, now) is not None:
             return None
-        self._use(run.program.learned_as)
+        if is_learned:
+            self._use(run.program.learned_as)
         run = msgspec.structs.replace(run, home_cpu_s=run.home_cpu_s * self._delivered)
         runs = [*self._runs.pop(key, [])[1 - _WINDOW :], run]
         if not (why := _verdict(runs)):
-            if run.end == "ended":
+            if run.end == "ended" and is_learned:
                 self._note_on_host(run, now)
             self._runs[key] = runs
             _trim(self._runs, RESTS_MAX)
@@ -280,6 +292,8 @@ def _verdict(runs: list[PlacedRun]) -> str:
         return reworded(Reason.from_wire(last.cause), f"a run was brought home because {last.why}")
     if last.end == "refused" and ends["refused"] >= max(_JUDGED_AFTER, 3 * ends["ended"]):
         return reworded(Reason.from_wire(last.cause), f"its runs could not be placed because {last.why}")
+    if last.program.is_worker:  # it may have waited for tasks, so the balancer judges its speed
+        return ""
     cpu_s = sum(run.cpu_s for run in runs)
     if ends["ended"] >= _JUDGED_AFTER and cpu_s < SHORTEST_S * ends["ended"]:
         return StartsHere.BRIEF_RUNS(cpu_ms=round(1000 * cpu_s / ends["ended"]))

@@ -68,10 +68,10 @@ class _Host:
         self.reserved_bytes = 0
         self.free_without_jobs_bytes = size.free_bytes
 
-    def has_memory_for(self, need_bytes: int) -> bool:
+    @property
+    def spare_bytes(self) -> float:
         """The gossip shows only what the jobs use so far, so their needs count against what was free without them."""
-        free_bytes = min(self.size.free_bytes, self.free_without_jobs_bytes - self.reserved_bytes)
-        return need_bytes + KEPT_FREE_BYTES <= free_bytes
+        return min(self.size.free_bytes, self.free_without_jobs_bytes - self.reserved_bytes) - KEPT_FREE_BYTES
 
     def note_peak(self, now: float) -> None:
         if self.jobs >= self.peak or now - self.peak_at > GOSSIP_LAG_S * slowness_of(self.size.cpus):
@@ -90,6 +90,11 @@ def _rate(size: NodeSize, load: float, serving: float = 0.0) -> float:
 
 def _has_free_cpu(cpus: float, load: float) -> bool:
     return load + min(1.0, cpus) / 2 <= cpus
+
+
+def free_cpus(cpus: float, load: float) -> int:
+    """How many more jobs get a processor each."""
+    return max(0, math.floor(cpus - load + _NOISE))
 
 
 class Slots:
@@ -197,6 +202,14 @@ class Slots:
                 found.append((-pace * _rate(host.size, host.load), host.load, hash((node, lot)), node))
         return [node for *_, node in sorted(found)]
 
+    def room_on_hosts(self, now: float, allowed: Container[int] | None, need_bytes: int) -> list[tuple[NodeSize, int]]:
+        """Each host with a fast link, and the number of jobs for which it has free processors and memory."""
+        return [
+            (host.size, int(min(free_cpus(host.size.cpus, host.load), host.spare_bytes / need_bytes)))
+            for _, host, obstacle in self._offers(now, allowed, need_bytes, ())
+            if obstacle in (None, StartsHere.HOSTS_BUSY) and not host.size.has_slow_link
+        ]
+
     def why_at_home(
         self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0, barred: Container[int] = ()
     ) -> Reason:
@@ -228,7 +241,7 @@ class Slots:
                 yield node, host, StartsHere.HOSTS_TOO_FAR
             elif now < host.rests_until:
                 yield node, host, StartsHere.HOSTS_FAILED
-            elif not host.has_memory_for(need_bytes):
+            elif host.spare_bytes < need_bytes:
                 yield node, host, StartsHere.HOSTS_LACK_MEMORY
             else:
                 is_full = load >= JOBS_PER_CPU_MAX * max(1.0, size.cpus)

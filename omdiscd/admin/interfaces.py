@@ -78,6 +78,8 @@ class Usage:
     """If it waits for a recall that has failed so far: the sentence that says why."""
     swap_bytes: int = 0
     """What its host has swapped out of its tree."""
+    serving_s: float | None = None
+    """For a placed process: a clock of its share of its placer's CPU time."""
 
     @property
     def has_slow_queue(self) -> bool:

@@ -38,7 +38,12 @@ class AwayWatch:
         self._migration = migration
         self._known: dict[int, AwaySample] = {}
         self._workers: set[int] = set()
+        self._placed: set[int] = set()
         self._last_pid = 0
+
+    def add_placed(self, pid: int) -> None:
+        """Poll a placed worker too.  Other placed jobs are mostly too short for that."""
+        self._placed.add(pid)
 
     def samples(self) -> tuple[AwaySample, ...]:
         """One sample per migrated process, holding its host's last report unless it has moved since."""
@@ -46,6 +51,7 @@ class AwayWatch:
         self._known = {pid: known for pid, known in self._known.items() if there.get(pid) == known.node}
         self._read_at = {pid: self._read_at[pid] for pid in self._known}
         self._workers &= self._known.keys()
+        self._placed &= there.keys()
         now = time.monotonic()
         return tuple(
             msgspec.structs.replace(self._known[pid], age_s=now - self._read_at[pid])
@@ -80,14 +86,16 @@ class AwayWatch:
                 asking.create_task(self._ask_one(entry, slots), name=f"usage of {entry.pid}")
 
     def _migrated(self) -> list[ProcessAway]:
-        """Placed processes share a shim, so what it costs to serve one of them is not known."""
-        return [entry for entry in self._migration.away() if not entry.is_placed]
+        return [entry for entry in self._migration.away() if not entry.is_placed or entry.pid in self._placed]
 
     async def _ask_one(self, entry: ProcessAway, slots: asyncio.Semaphore) -> None:
         async with slots:
             usage = await self._migration.usage(entry.pid)
             read_at = time.monotonic()
-            serving_s = await self._serving_s(entry) if self._serving_s is not None else 0.0
+            if entry.is_placed:
+                serving_s = usage.serving_s if usage is not None else None
+            else:
+                serving_s = await self._serving_s(entry) if self._serving_s is not None else 0.0
         if usage is not None:
             self._read_at[entry.pid] = read_at
             self._known[entry.pid] = AwaySample(

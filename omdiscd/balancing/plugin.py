@@ -286,6 +286,11 @@ class Balancing:
         self.reservations.note_placement()
         self._last_start_at = time.monotonic()
 
+    def note_placed_worker(self, pid: int, node: int, program: str) -> None:
+        """Have a placed worker brought home, as a moved one is, if it does not pay there."""
+        self._away.add_placed(pid)
+        self.core.returns.placed(pid, node, program, time.monotonic())
+
     def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: StartDecisions) -> None:
         """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
         self._explain_start, self._start_decisions = explain, decisions

@@ -270,7 +270,8 @@ class Migration:
             return None
         others = status.member_uses if root == pid else {}
         state = status.waiting, status.kept_for_s, status.outlook
-        usage = Usage(*used, *state, bool(others), status.locks, others, status.failed_recall, status.swap_bytes)
+        more = status.failed_recall, status.swap_bytes, status.serving_s
+        usage = Usage(*used, *state, bool(others), status.locks, others, *more)
         self.on_usage(pid, usage)
         return usage
 

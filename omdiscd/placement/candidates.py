@@ -23,7 +23,7 @@ from omdiscd.balancing.sampling.slurm_tasks import SlurmTask
 from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
-from omprotocol.known_programs import profile_of
+from omprotocol.known_programs import POOL_WORKER, profile_of
 from omprotocol.portable import is_portable_process
 from omprotocol.reason import reworded
 
@@ -102,16 +102,34 @@ def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> N
 
 def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Executable:
     """The program that the stopped process has started.  Raises NotWanted, StaysHome, OSError."""
-    program, lists = executable_of(caller.pid, path), wanted.lists
+    program = executable_of(caller.pid, path)
     if program.learned_as not in wanted.programs or (caller.owner.uid, program) in wanted.resting:
         raise NotWanted
+    check_lists(caller, wanted.lists)
+    if program.profile.has_compiler_arguments and only_links(arguments_of(caller.pid)):
+        raise StaysHome(NotPlaced.START_ONLY_LINKS())
+    return program
+
+
+def check_lists(caller: ExecCaller, lists: Selection) -> None:
+    """Raise NotWanted if the lists of programs exempt the stopped process.  Raises OSError."""
     if lists.include_programs or lists.exclude_programs:
         command = read_stat_line(caller.pid)[0].decode(errors="replace")
         if _exempt(caller, command, program_names(caller.pid, command), lists):
             raise NotWanted
-    if program.profile.has_compiler_arguments and only_links(arguments_of(caller.pid)):
-        raise StaysHome(NotPlaced.START_ONLY_LINKS())
-    return program
+
+
+def is_pool_worker(pid: int) -> bool:
+    """Whether the stopped process has the arguments of a pool's worker."""
+    return any(map(POOL_WORKER.search, arguments_of(pid)))
+
+
+def parent_inside_exec(pid: int) -> int:
+    """0 if the process has ended.  Reading its `stat` would wait for the exec."""
+    try:
+        return int(status_field(pid, "PPid"))
+    except OSError:
+        return 0
 
 
 def rule_against(pid: int, rules: CatchRules, lists: Selection) -> str:

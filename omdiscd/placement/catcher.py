@@ -9,6 +9,7 @@ starts.  The event loop never waits for the daemon, a placer or an exec.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 import time
@@ -23,6 +24,7 @@ from balancer.reasons import StartsHere
 from balancer.starts.admission import HOME, Admission, StartTicket
 from balancer.starts.lifetimes import Executable
 from balancer.starts.memory_needs import UNKNOWN_BYTES
+from balancer.starts.pools import PoolPlans
 from balancer.starts.slots import Slots, slowness_of
 from migrated.catch.compilations import runs_compilation, source_bytes
 from migrated.catch.describe import describe
@@ -40,8 +42,11 @@ from omdiscd.placement.candidates import (
     allowed_nodes,
     check_after_exec,
     check_before_exec,
+    check_lists,
+    is_pool_worker,
     is_returning,
     large_enough,
+    parent_inside_exec,
     read_caller,
     rule_against,
     runnable_on,
@@ -52,10 +57,12 @@ from omdiscd.placement.messages import (
     CatchFollowed,
     CatchLoads,
     CatchOrder,
+    CatchPool,
     CatchPrograms,
     CatchRules,
     LinkOutcome,
     OrderTaken,
+    PoolPlanned,
     ToCatcher,
 )
 from omdiscd.placement.placers import SILENT_S, OwnerLinks, PlacerEnd, PlacerEnds
@@ -71,7 +78,7 @@ LINK_WAIT_S: Final = 0.35
 DELAY_S: Final = 0.95
 """For that and the placer's commit together."""
 BUILD_DELAY_S: Final = 3.0
-"""How much longer one of several compilers waits for its host.  At home it would slow down the service of the rest."""
+"""How much longer one of several compilers or workers waits for its host.  At home it would slow down the rest."""
 KILLED_AFTER_S: Final = 0.8
 LOADS_VALID_S: Final = 3.0
 CROWDED_S: Final = 2.0
@@ -108,6 +115,8 @@ class Catcher:
         self._wanted, self._rules = CatchPrograms(), CatchRules()
         self._loads: CatchLoads | None = None
         self._orders: dict[int, tuple[CatchOrder, float]] = {}
+        self._pools = PoolPlans(self._slots)
+        self._pool_files: dict[str, ProgramFile] = {}
         self._stopped: dict[StartTicket, _StoppedExec] = {}
         self._is_admission_due = False
         self._crowded_until = self._told_at = 0.0
@@ -138,6 +147,7 @@ class Catcher:
     def _close(self) -> None:
         self._is_closed, self._loads = True, None
         self._orders.clear()
+        self._pool_files.clear()
         for stopped in self._stopped.values():
             stopped.thread.let_go()
         self._mark()
@@ -162,12 +172,28 @@ class Catcher:
                 self._orders[message.pid] = message, now + ORDER_S
                 self._mark()
                 self._daemon.send(OrderTaken(message.pid))
+            case CatchPool():
+                planned = self._plan(message, now)
+                self._mark()
+                self._daemon.send(PoolPlanned(message.parent, planned))
             case CatchFollowed():
                 self._starts.follow(message)
             case LinkOutcome():
                 self._placers.link_settled(message, now)
                 self._admit_soon()
         self._mark()
+
+    def _plan(self, pool: CatchPool, now: float) -> dict[int, int]:
+        """The workers of a task of Slurm are left to the balancer, which knows what the task has asked for."""
+        pid = pool.parent
+        with contextlib.suppress(OSError, StaysHome):  # it has ended, or gained privileges
+            is_free = not rule_against(pid, self._rules, self._wanted_of(pid).lists) and slurm_task_of(pid) is None
+            if is_free and self._may_place(now) and self._home.is_ours(pid):
+                self._home.update()
+                self._home.remove_with_ancestors(pid, parent_inside_exec(pid))
+                self._pool_files[pool.file.path] = pool.file
+                return self._pools.add(pid, pool.program, pool.workers, self._allowed(pid, pool.file.path), now)
+        return {}
 
     def _placer_said(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
         self._starts.heard(placer, message)
@@ -191,7 +217,9 @@ class Catcher:
         if self._slots.is_crowded and (self._slots.jobs_away or self._home.has_own_jobs):
             self._crowded_until = now + CROWDED_S
         self._orders = {pid: entry for pid, entry in self._orders.items() if now < entry[1]}
+        self._pool_files = {path: self._pool_files[path] for path in self._pools.expire(now) & self._pool_files.keys()}
         ordered = [order.file for order, _ in self._orders.values()]
+        ordered += [file for file in self._pool_files.values() if file not in ordered]
         files = [file for file in self._wanted.files if file not in ordered] if self._may_place(now) else []
         marks = ([], files + ordered) if now < self._crowded_until else (files, ordered)
         if marks != self._marks:
@@ -209,8 +237,9 @@ class Catcher:
                 continue
             if not slots.has_room_at_home:
                 self._home.update()
-            if event.is_delayed and (event.tid in self._orders or not slots.has_room_at_home):
-                self._consider(event)
+            workers = self._pools.program_of(parent_inside_exec(event.tid)) if self._pools else None
+            if event.is_delayed and (event.tid in self._orders or workers or not slots.has_room_at_home):
+                self._consider(event, workers)
                 continue
             self._start_here(event)
             if slots.is_crowded and not event.is_delayed:
@@ -235,14 +264,14 @@ class Catcher:
     def _runs_placeable(self, pid: int) -> bool:
         return executable_of(pid).learned_as in self._wanted.programs and self._home.is_ours(pid)
 
-    def _consider(self, event: ExecEvent) -> None:
-        """Let the exec go on, and stop the process after it if it may be placed."""
+    def _consider(self, event: ExecEvent, workers: Executable | None) -> None:
+        """Let the exec go on, and stop the process after it if it may be placed.  `workers`: its parent's, if any."""
         pid, now, status = event.tid, time.monotonic(), os.fstat(event.fd)
         self._daemon.receive()  # a lock that the process has just set
         path = self._paths.get((status.st_dev, status.st_ino), "")
         node = self._orders.pop(pid)[0].node if pid in self._orders else HOME
         ticket = StartTicket(now, self._needs.get(path, UNKNOWN_BYTES), ordered_node=node)
-        attempt = ProgramAttempt(pid, -1, Executable(path), ticket)
+        attempt = ProgramAttempt(pid, -1, workers if workers and workers.path == path else Executable(path), ticket)
         try:
             is_possible = path and len(self._stopped) < STOPPED_MAX and (node or self._may_place(now))
             if not is_possible or not self._home.is_ours(pid):
@@ -266,6 +295,10 @@ class Catcher:
         """Complete the ticket of a process that is inside its exec.  Raises NotWanted, StaysHome, OSError."""
         ticket, program = attempt.ticket, attempt.program
         ticket.allowed = allowed = self._allowed(attempt.pid, program.path)
+        if program.is_worker:
+            return read_caller(attempt.pid)
+        if all(file.path != program.path for file in self._wanted.files):  # it is marked for a pool or an order
+            raise NotWanted
         if self._loads is not None and (task := slurm_task_of(attempt.pid)) is not None:
             ticket.allowed = allowed = large_enough(allowed, task, self._loads.hosts)
             ticket.need_bytes = max(ticket.need_bytes, task.memory_bytes // task.cpus)
@@ -288,7 +321,12 @@ class Catcher:
     def _check(self, caller: ExecCaller, attempt: ProgramAttempt, *, is_first: bool) -> None:
         """In the thread of the stopped process: find its program.  Raises NotWanted, StaysHome, OSError."""
         attempt.uid = caller.owner.uid
-        if not attempt.is_ordered:
+        attempt.is_worker = (attempt.is_ordered or attempt.program.is_worker) and is_pool_worker(caller.pid)
+        if attempt.program.is_worker and not attempt.is_ordered:
+            if not attempt.is_worker:
+                raise NotWanted
+            check_lists(caller, self._wanted_of(caller.pid).lists)
+        elif not attempt.is_ordered:
             attempt.program = check_after_exec(caller, attempt.program.path, self._wanted_of(caller.pid))
             attempt.is_compilation = attempt.program.profile.fits_compiler_jail and runs_compilation(caller.pid)
             if attempt.program.profile.has_compiler_arguments:
@@ -300,6 +338,8 @@ class Catcher:
         ticket.since = time.monotonic()
         caller, attempt, _ = self._stopped[ticket]
         ticket.barred = self._wanted.bars.of(attempt.uid, attempt.program)
+        if attempt.is_worker and not attempt.is_ordered:
+            ticket.planned_node = self._pools.take(caller.parent, ticket.since)
         self._admission.add(ticket, OwnerLinks(self._placers, caller.owner, attempt.is_compilation))
         self._admit()
         if not ticket.node:
@@ -335,9 +375,9 @@ class Catcher:
             return
         is_alike = self._loads is not None and attempt.node in self._loads.alike
         extra_s = DELAY_S * (self._slowness - 1)
-        if self._admission.has_others(ticket):
+        if self._admission.has_others(ticket) or attempt.is_worker:
             extra_s += BUILD_DELAY_S * self._slowness
         is_driver = attempt.program.profile.is_driver
         may_fork = is_driver or not attempt.is_ordered or self._wanted.may_all_fork
-        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, is_driver
+        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, is_driver, attempt.is_worker
         self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, outcome, *how))

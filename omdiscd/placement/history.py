@@ -80,6 +80,8 @@ class StartHistory:
 
 
 def _why(event: StartEvent) -> str:
+    if event.what == "placed" and event.program.is_worker:
+        return "its pool has more workers than home had free processors"
     if event.what == "placed":
         return "mosrun asked for that node" if event.is_ordered else "home had no free processor"
     return event.why or "a user or the balancer asked for that"

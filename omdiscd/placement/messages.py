@@ -61,6 +61,15 @@ class CatchOrder(msgspec.Struct, tag=True):
     file: ProgramFile
 
 
+class CatchPool(msgspec.Struct, tag=True):
+    """The process `parent` is about to start so many workers, which execute `file` and count as `program`."""
+
+    parent: int
+    workers: int
+    file: ProgramFile
+    program: Executable
+
+
 class CatchFollowed(msgspec.Struct, tag=True):
     """The processes whose descendants are followed for `mostime`.  A report with this `serial` is the answer."""
 
@@ -95,6 +104,13 @@ class OrderTaken(msgspec.Struct, tag=True):
     pid: int
 
 
+class PoolPlanned(msgspec.Struct, tag=True):
+    """From the catcher: the answer to CatchPool.  `workers`: their number on each host."""
+
+    parent: int
+    workers: dict[int, int]
+
+
 class StartEvent(msgspec.Struct, array_like=True):
     """What has become of a process that was meant for `node`.  `why` is empty if it came home on request.
 
@@ -112,6 +128,12 @@ class StartEvent(msgspec.Struct, array_like=True):
     uid: int = -1
     advice: str = ""
     details: dict[str, int | str] = {}
+    variant: int = 0
+
+    @property
+    def program(self) -> Executable:
+        """What the process counts as."""
+        return Executable(self.path, self.variant)
 
     @property
     def reason(self) -> Reason:
@@ -148,5 +170,7 @@ class CatchReport(msgspec.Struct, tag=True):
     has_gap: bool = False
 
 
-ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | CatchFollowed | LinkOutcome | StillOpening
-FromCatcher = LinkWanted | OrderTaken | CatchReport
+ToCatcher = (
+    CatchPrograms | CatchLoads | CatchRules | CatchOrder | CatchPool | CatchFollowed | LinkOutcome | StillOpening
+)
+FromCatcher = LinkWanted | OrderTaken | PoolPlanned | CatchReport

@@ -11,7 +11,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -50,9 +50,11 @@ from omdiscd.placement.messages import (
     LinkOutcome,
     LinkWanted,
     OrderTaken,
+    PoolPlanned,
     StillOpening,
 )
 from omdiscd.placement.ordered_starts import OrderedStarts
+from omdiscd.placement.pool_starts import PoolStarts
 from omdiscd.placement.processor_model import processor_model
 from omdiscd.placement.programs_file import load_programs, save_programs
 from omdiscd.services.administration import Administration
@@ -69,6 +71,8 @@ RULES_MAX: Final = 2048
 OBSERVED_MAX: Final = 32
 FILES_VALID_S: Final = 2.0
 """On a busy node, how soon a program that was rebuilt is marked again."""
+WORKERS_MAX: Final = 1 << 16
+_Result = TypeVar("_Result")
 _BUSY: Final = 0.5
 _FREE_BYTES, _FREE_SHARE = 256 << 20, 0.1
 
@@ -108,6 +112,7 @@ class PlacementService:
         self._history = StartHistory(self._lifetimes)
         self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
         self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)
+        self._pools = PoolStarts(self._lifetimes, migration.recalls, balancing, self._begin_link, self._catcher.send)
         self._tasks: asyncio.TaskGroup | None = None
         self._has_hosts, self._files_due, self._files_told = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._files: list[ProgramFile] = []
@@ -151,8 +156,16 @@ class PlacementService:
         return self._why_none_is_placed(now) or (rest.why if rest else "")
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
-        """Add the verb of placement."""
+        """Add the verbs of placement."""
         verbs.add("placement.expect", self._expect, "anyone")
+        verbs.add("placement.pool", self._pool, "anyone")
+
+    async def _pool(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """A process that is away reaches the daemon through its shim, and starts its workers on its host."""
+        if type(workers := args.get("workers")) is not int or not 0 < workers <= WORKERS_MAX:
+            raise MosixError("bad-request", f"A number of workers from 1 to {WORKERS_MAX} is expected.")
+        is_possible = self._form.place_at_exec and args.get("pid") == caller.pid
+        return {"planned": await self._pools.prepare(caller.pid, workers) if is_possible else 0}
 
     async def _expect(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """Answers once the catcher has been told.  Any user can make a program known anyway, by running it."""
@@ -305,6 +318,8 @@ class PlacementService:
                 self._spawn(self._open_link(owner, node, for_compilers=for_compilers))
             case OrderTaken(pid):
                 self._orders.was_taken(pid)
+            case PoolPlanned():
+                self._pools.was_planned(message)
             case CatchReport():
                 self._note(message)
 
@@ -315,6 +330,8 @@ class PlacementService:
         for event in report.events:
             if event.what == "placed" and not event.is_ordered:
                 self._note_placement()
+                if event.program.is_worker:
+                    self._pools.was_placed(event)
             if event.what == "placed":
                 for listener in self._start_listeners:
                     listener(event.path, event.node)
@@ -334,9 +351,12 @@ class PlacementService:
         if rest:
             self._tell()
 
-    def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
         assert self._tasks is not None
-        self._tasks.create_task(work)
+        return self._tasks.create_task(work)
+
+    def _begin_link(self, owner: JobOwner, node: int) -> asyncio.Task[bool]:
+        return self._spawn(self._open_link(owner, node))
 
     async def _open_link(self, owner: JobOwner, node: int, *, for_compilers: bool = False) -> bool:
         placer = self._host_ranks.setdefault(node, len(self._host_ranks)) % placers_for(self._core.settings.cpus)

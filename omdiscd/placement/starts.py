@@ -60,6 +60,7 @@ class ProgramAttempt:
     is_committed: bool = False
     timer: asyncio.TimerHandle | None = None
     is_compilation: bool = False
+    is_worker: bool = False
 
     @property
     def node(self) -> int:
@@ -219,9 +220,8 @@ class Starts:
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:
         facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code, attempt.uid, why.advice
-        self._report.events.append(
-            StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts, dict(why.details))
-        )
+        more = dict(why.details), attempt.program.variant
+        self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts, *more))
         self._report_soon(is_urgent=attempt.is_ordered)
 
     def _add_followed(self, news: FollowedStay) -> None:

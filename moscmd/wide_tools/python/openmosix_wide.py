@@ -37,6 +37,7 @@ _SIZING_PROCESSES = (
 _POOL_PACKAGES = ("multiprocessing", "multiprocess")
 _STARTING_PROCESSES = {"Pool", "ProcessPoolExecutor", "fork"}
 _SIZING_THREADS = ("threads", "threadpool", "dummy")  # multiprocessing.dummy.Pool has threads
+_WORKERS_PER_HOST_MIN = 2  # as in balancer/starts/pools.py
 _OWN_CODE = sys._getframe().f_code
 _THREAD_VARIABLES = (
     *(f"{library}_NUM_THREADS" for library in ("OMP", "OPENBLAS", "MKL", "NUMBA", "NUMEXPR", "RAYON")),
@@ -296,15 +297,49 @@ def _adapt_mypy(main: ModuleType) -> None:
         os.environ["MYPY_NUM_WORKERS"] = str(parse_num_workers("auto"))
 
 
-def _adapting_with(name: str) -> Callable[[ModuleType], None]:
-    """These adapters rely on private names of multiprocessing, so they are used only with releases that have them."""
+def _has_known_internals() -> bool:
+    """Some adapters rely on private names of multiprocessing, so they are used only with releases that have them."""
+    return sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 16)
 
+
+def _adapting_with(name: str) -> Callable[[ModuleType], None]:
     def adapt(module: ModuleType) -> None:
-        if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 16):
+        if _has_known_internals():
             adapter = sys.modules.get(name) or _load_adapter(name)  # all kinds of queue share one log of tasks
             adapter.adapt(module)
 
     return adapt
+
+
+def _announcing(pool_class: str, starter: str, count: Callable[..., int]) -> Callable[[ModuleType], None]:
+    """The method `starter` starts workers.  `count` gets its arguments, and says how many begin with an exec."""
+
+    def announce(*arguments: Any) -> None:
+        workers = count(*arguments)
+        if min(workers, _Counts.cluster) >= _Counts.home + _WORKERS_PER_HOST_MIN:
+            (sys.modules.get("openmosix_pools") or _load_adapter("openmosix_pools")).announce(workers)
+
+    def start(original: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        _attempt("announcing a pool", announce, *arguments)
+        return original(*arguments, **options)
+
+    return lambda module: _wrap(getattr(module, pool_class), starter, start) if _has_known_internals() else None
+
+
+def _workers_of_pool(pool: Any) -> int:
+    has_threads = isinstance(pool, sys.modules["multiprocessing.pool"].ThreadPool)
+    return 0 if has_threads or pool._ctx.get_start_method() != "spawn" else int(pool._processes)
+
+
+def _workers_of_executor(executor: Any) -> int:
+    context = getattr(executor, "_mp_context", None) or executor._context
+    is_spawning = not executor._processes and context.get_start_method() in ("spawn", "loky", "loky_init_main")
+    return int(executor._max_workers) if is_spawning else 0
+
+
+def _workers_of_test_run(group: Any, spec: Any) -> int:
+    """pytest imports xdist past our hook.  xdist gets an id from execnet for each worker before it starts the first."""
+    return int(group._autoidcounter) if not len(group) and spec.popen and not spec.python else 0
 
 
 def _load_adapter(name: str) -> ModuleType:
@@ -317,6 +352,7 @@ def _load_adapter(name: str) -> ModuleType:
 
 
 _adapt_queues, _adapt_values = _adapting_with("openmosix_queues"), _adapting_with("openmosix_values")
+_adapt_executor = _announcing("ProcessPoolExecutor", "_adjust_process_count", _workers_of_executor)
 _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "joblib._parallel_backends": _adapt_joblib,
     "multiprocessing.queues": _adapt_queues,
@@ -325,6 +361,11 @@ _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "multiprocess.sharedctypes": _adapt_values,
     "loky.backend.queues": _adapt_queues,
     "joblib.externals.loky.backend.queues": _adapt_queues,
+    "multiprocessing.pool": _announcing("Pool", "_repopulate_pool", _workers_of_pool),
+    "concurrent.futures.process": _adapt_executor,
+    "loky.process_executor": _adapt_executor,
+    "joblib.externals.loky.process_executor": _adapt_executor,
+    "execnet.multi": _announcing("Group", "makegateway", _workers_of_test_run),
     "distributed.deploy.local": _adapt_local_cluster,
     "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", _Counts.cluster),
     "django.test.runner": _adapt_django,

@@ -117,6 +117,7 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
                 check(verb, result)
         call(home, "admin.decay", interval=2, slow=975, fast=926)
         call(home, "placement.expect", programs=["/opt/gcc/bin/gcc", "not a path"])
+        call(home, "placement.pool", pid=1, workers=8)
         call(home, "node.find", name=call(home, "node.whois", node=2)["address"])
         for verb in sorted(FORMS.keys() - called, reverse=True):
             if not any(one.is_required for one in FORMS[verb].arguments.values()):

@@ -64,3 +64,15 @@ def test_a_worker_returns_at_the_first_tick_after_its_tasks_have_become_too_shor
         commands = tick(made, (sibling, SHIM), 10.0 + age_s, worker)
         orders += [(late_s, one.pid, one.program) for one in commands if isinstance(one, BringHome)]
     assert orders == [(1, move.pid, "job")] * returns
+
+
+@pytest.mark.parametrize(("computed", "returns"), [(0.1, True), (0.9, False)])
+def test_a_placed_worker_is_judged_like_a_moved_one(computed: float, returns: bool) -> None:
+    made, _ = with_one_away()
+    made.returns.placed(77, 2, "pool", 10.0)
+    orders = []
+    for age_s in range(1, 4):
+        locks = LockSample(100 * age_s, 0.0, computed * age_s)
+        worker = AwaySample(77, 2, computed * age_s, serving_s=50 + 0.3 * age_s, locks=locks)
+        orders += [one for one in tick(made, (SHIM,), 10.0 + age_s, worker) if isinstance(one, BringHome)]
+    assert [(one.pid, one.program) for one in orders] == [(77, "pool")] * returns

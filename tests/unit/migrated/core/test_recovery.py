@@ -56,6 +56,15 @@ def test_a_valid_point_is_renewed_after_the_interval() -> None:
     assert [schedule.is_due(now_s, 0.0, is_wanted=False) for now_s in (599.0, 600.0)] == [False, True]
 
 
+def test_only_the_first_point_is_put_off_while_the_job_grows() -> None:
+    schedule = PointSchedule(TERMS, 0.0, 0.06)
+    schedule.expect(0.9)
+    assert [schedule.is_allowed(now_s) for now_s in (29.0, 31.0)] == [False, True]
+    schedule.note_point(31.0, 0.03)
+    schedule.expect(9.0)
+    assert schedule.is_allowed(33.0)
+
+
 def test_a_void_point_is_replaced_once_the_job_is_quiet() -> None:
     schedule = PointSchedule(TERMS, 0.0, 0.1)
     schedule.note_effect(50.0)
