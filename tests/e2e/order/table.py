@@ -41,8 +41,8 @@ PAIRS = {
     "moved to two hosts": (_MOVED, Place(3)),
     "placed on two hosts": (_PLACED, Place(3, is_placed=True)),
 }
-_NEVER_PLACED = ("semaphore", "Value", "TCP socket")
-"""The first two do not survive an exec, and a process with the third starts at home."""
+_NEVER_PLACED = ("Value", "TCP socket")
+"""The first does not survive an exec, and a process with the second starts at home."""
 
 
 class Game(NamedTuple):

@@ -19,6 +19,7 @@ from tests.support.tiers import slow
 SEED = int(os.environ.get("OPENMOSIX_ORDER_SEED", "1"))
 FIXED_GAMES = [
     Game("semaphore", "home and moved", "ext4", ("guest shim's threads",)),  # a grant overtakes an offset
+    Game("semaphore", "home and placed", "ext4", ("file server",)),  # the player opens it on its host
     Game("mkdir", "home and placed", "ext4", ("invalidations",) * 2),  # a reply overtakes the expiry of a name
     Game("pipe", "home and placed", "ext4", ("crossing checks",) * 2),  # the kernel ignores a new size
     Game("pipe", "moved to two hosts", "tmpfs", ("file server",)),  # a job renames what the other has just renamed

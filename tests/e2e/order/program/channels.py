@@ -1,5 +1,7 @@
 """How the turn is passed. Turn N belongs to player N % 2, and a player learns of its end only through the channel."""
 
+import _multiprocessing
+import atexit
 import fcntl
 import multiprocessing
 import os
@@ -9,6 +11,7 @@ import time
 
 _POLL_S = 0.002
 _LOCKS = 4
+_COUNTING, _VALUE_MAX = 1, 2**31 - 1
 
 
 def _until(is_done, pause_s=_POLL_S):
@@ -18,6 +21,9 @@ def _until(is_done, pause_s=_POLL_S):
 
 class Channel:
     """The referee calls `make`. Its result, the descriptors for each player, reaches a placed player too."""
+
+    arguments = ()
+    """Further ones for a placed player."""
 
     def make(self):
         return [[], []]
@@ -76,9 +82,23 @@ class TcpSocket(Pipe):
 
 
 class Semaphore(Channel):
+    """A placed player opens them by name, as the worker of a pool does."""
+
+    arguments = ("from multiprocessing.spawn import spawn_main",)
+    ended = None
+
     def make(self):
-        self.ended = [multiprocessing.Semaphore(0) for _ in range(2)]
+        self.ended = [_multiprocessing.SemLock(_COUNTING, 0, _VALUE_MAX, name, False) for name in self._names()]
+        for name in self._names():
+            atexit.register(_multiprocessing.sem_unlink, name)
         return [[], []]
+
+    def open(self, player, fds, others_pid):
+        if self.ended is None:
+            self.ended = [_multiprocessing.SemLock._rebuild(0, _COUNTING, _VALUE_MAX, name) for name in self._names()]
+
+    def _names(self):
+        return [f"/{os.path.basename(os.getcwd())}-{player}" for player in range(2)]
 
     def give(self, turn):
         self.ended[turn % 2].release()

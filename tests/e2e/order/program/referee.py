@@ -33,7 +33,8 @@ class Seat:
                 _keep_only(inherited)
                 if node:
                     player = [str(Path(__file__).with_name("player.py")), str(number), channel_name]
-                    os.execlp("mosrun", "mosrun", f"-{node}", sys.executable, "-S", *player, json.dumps(inherited))
+                    player += [json.dumps(inherited), *channel.arguments]
+                    os.execlp("mosrun", "mosrun", f"-{node}", sys.executable, "-S", *player)
                 Player(number, channel, inherited).run()
             except BaseException:
                 traceback.print_exc()

@@ -33,6 +33,7 @@ CHOICES = {
 """For each field of a combination.  No word is in two of them, and the first of each is its default."""
 _WEIGHTS = {
     "consumers": 3,
+    "spawn-pool": 2,
     "own-file": 3,
     "lockf": 2,
     "fork-exec": 2,
@@ -78,8 +79,10 @@ class Combination(NamedTuple):
         starter, is_pipeline = STARTERS[self.starter], bool(TREES[self.tree].stages)
         if self.ending not in starter.endings:
             return f"the workers of {self.starter} cannot end by {self.ending}"
-        if not starter.starts_commands and (self.way == "placed" or is_pipeline):
-            return f"the workers of {self.starter} are no commands, so they cannot be placed or begin a pipeline"
+        if not starter.starts_commands and is_pipeline:
+            return f"the workers of {self.starter} are no commands, so they cannot begin a pipeline"
+        if self.way == "placed" and not (starter.starts_commands or starter.spawns):
+            return f"the workers of {self.starter} do not begin with an exec, so they cannot be placed"
         if starter.starts_commands and self.memory != MEMORIES[0]:
             return "commands share no memory"
         if TASKS[self.task].descriptors and not starter.passes_descriptors:

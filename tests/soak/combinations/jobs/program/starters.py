@@ -8,6 +8,7 @@ import contextlib
 import functools
 import itertools
 import multiprocessing
+import multiprocessing.resource_tracker
 import multiprocessing.util
 import os
 import queue
@@ -41,7 +42,7 @@ class Order(NamedTuple):
     caller: str
     memory: str
     prefix: str
-    """Of each worker that is a command."""
+    """Of each worker that begins with an exec."""
 
     @property
     def pause_s(self) -> float:
@@ -53,8 +54,10 @@ class Starter(NamedTuple):
     run: Callable[[Order], None]
     endings: tuple[str, ...] = ENDINGS
     starts_commands: bool = False
-    """Only a command can be placed, or begin a pipeline."""
+    """Only a command can begin a pipeline."""
     passes_descriptors: bool = True
+    spawns: bool = False
+    """Its workers can be placed, as commands can."""
 
 
 def worker_pids(top: Path) -> list[int]:
@@ -129,8 +132,18 @@ def _counting(order: Order, context: multiprocessing.context.BaseContext) -> Ite
     count.check(len(lines_of("done", Path())))
 
 
-def _pool(method: str, order: Order) -> None:
+def _context(method: str, order: Order) -> multiprocessing.context.BaseContext:
     context = multiprocessing.get_context(method)
+    if order.prefix:
+        multiprocessing.resource_tracker.ensure_running()  # at home
+        (python := Path("python.sh").absolute()).write_text(f'#!/bin/sh\nexec {order.prefix} {sys.executable} "$@"\n')
+        python.chmod(0o755)
+        context.set_executable(str(python))
+    return context
+
+
+def _pool(method: str, order: Order) -> None:
+    context = _context(method, order)
     with _counting(order, context) as count, context.Pool(WORKERS, _join_pool, [order, count]) as pool:
         _feed(lambda item: pool.apply_async(_pool_task, [item]).get)
         pool.close()
@@ -182,7 +195,7 @@ STARTERS = {
     "xargs": _commands(f"seq $1 | xargs -P {WORKERS} -n 1 sh worker.sh"),
     "make": _commands(f"echo $(seq $1) ': ; @sh worker.sh' > Makefile; make -s -j {WORKERS} $(seq $1)"),
     "fork-pool": Starter(functools.partial(_pool, "fork"), ("count",)),
-    "spawn-pool": Starter(functools.partial(_pool, "spawn"), ("count",), passes_descriptors=False),
+    "spawn-pool": Starter(functools.partial(_pool, "spawn"), ("count",), passes_descriptors=False, spawns=True),
     "forkserver-pool": Starter(functools.partial(_pool, "forkserver"), ("count",), passes_descriptors=False),
     "executor": Starter(_executor, ("count",)),
     "consumers": Starter(_consumers),
