@@ -166,8 +166,12 @@ class PointLedger:
         return schedule.is_due(now(), None if point is None else self.taken_s, is_wanted=is_wanted)
 
     def before_result(self) -> None:
-        """A worker is about to deliver a result.  Its reader may rely on the files and output of the task."""
-        if self._stay is not None and (self._held or self._stay.undo.has_changes(self._stay.job)):
+        """A worker is about to deliver a result.  Its reader may rely on the files and output of the task.
+
+        Without a point, the changes are those of a log that has ended, and must not put off the next point.
+        """
+        stay = self._stay
+        if stay is not None and self.point is not None and (self._held or stay.undo.has_changes(stay.job)):
             self.void(WhyLost.VOID_OUTPUT())
 
     def log_transfer(self, transfer: QueueTransfer) -> None:
