@@ -81,6 +81,7 @@ if __name__ == "__mp_main__":
     threading.Thread(target=time.sleep, args=(3600,), daemon=True).start()  # as numerical libraries do
     while os.path.exists(f"{sys.argv[0]}.hold"):
         time.sleep(0.05)
+    SPAWN.Lock()  # as joblib does: it makes and removes a file
 elif __name__ == "__main__":
     if sys.argv[1] == "executor":
         pool = concurrent.futures.ProcessPoolExecutor(WORKERS, SPAWN)
