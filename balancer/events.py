@@ -102,6 +102,7 @@ class AwaySample(msgspec.Struct, frozen=True, gc=False):
     rss_bytes: float = 0.0
     locks: LockSample | None = None
     descendants: frozenset[int] = frozenset()
+    is_placed: bool = False  # `serving_s` is then its share of a placer
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):

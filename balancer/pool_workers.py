@@ -13,6 +13,7 @@ from typing import NamedTuple
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, LockSample
 from balancer.reasons import RanSlower
+from balancer.starts.admission import placers_for
 from omprotocol.reason import Reason
 
 LEAST_WINDOW_S = 0.4
@@ -21,6 +22,7 @@ LONG_TRANSFER_S = 0.5  # this much time with a lock ends a window early, if the 
 RECENT_S = 2.0  # an older window says nothing about the locks now
 CONTENDED = 0.5  # if the locks are held for less of the time, idle processors have another cause
 LEAST_COST = 0.05  # in processors; less is within the error of the measurement
+BUSY_PLACER = 0.5  # in processors; the share of one of its many workers may be below LEAST_COST
 
 
 class _Reading(NamedTuple):
@@ -61,10 +63,12 @@ class PoolWorkers:
         held = sum(window.held for window in self._windows.values())
         idle_per_held = self._idle_cpus() / held if held >= CONTENDED else 0.0
         self.held_up = workers.keys() - self._windows.keys() if held >= CONTENDED else set()
+        placed = sum(one.is_placed for one in workers.values())
+        least_if_placed = min(LEAST_COST, BUSY_PLACER * placers_for(self._core.settings.cpus) / max(1, placed))
         reasons = {}
         for pid, window in ended.items():
             cost = window.served + idle_per_held * window.held
-            if cost > max(window.computed, LEAST_COST):
+            if cost > max(window.computed, least_if_placed if workers[pid].is_placed else LEAST_COST):
                 reasons[pid] = RanSlower.SLOWER_BY_TASKS(
                     node=workers[pid].node, computed=f"{window.computed:.2f}", cost=f"{cost:.2f}"
                 )

@@ -108,6 +108,7 @@ class AwayWatch:
                 rss_bytes=usage.rss_bytes + usage.swap_bytes + sum(size for _, size in usage.descendants.values()),
                 locks=_lock_sample(usage.locks) if serving_s is not None else None,
                 descendants=frozenset(usage.descendants),
+                is_placed=entry.is_placed,
             )
             if usage.locks is not None:
                 self._workers.add(entry.pid)

@@ -17,6 +17,7 @@ from omlab.cluster import Cluster
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, start
+from tests.e2e.placement import exacting_daemon
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, wait_for_map
 from tests.support.placed_lab import PATIENT, PLACING_DAEMON, is_placed, processes_named, wait_until_placing
@@ -39,7 +40,10 @@ def lab(run_label: str) -> Iterator[Cluster]:
         with contextlib.ExitStack() as daemons:
             for node, cpus in zip(cluster.nodes.values(), ("1", "16"), strict=True):
                 configure(node, f"{PATIENT}[migration]\npoint_share = 0.3\n")
-                command, emulated = [*PLACING_DAEMON, "-n", "-i", "eth1"], {"OPENMOSIX_EMULATED_CPUS": cpus}
+                command, emulated = (
+                    [*PLACING_DAEMON, exacting_daemon.__file__, "-n", "-i", "eth1"],
+                    {"OPENMOSIX_EMULATED_CPUS": cpus},
+                )
                 daemons.enter_context(node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG, environment=emulated))
             wait_for_map(cluster)
             wait_until_placing(cluster.nodes[1])

@@ -66,13 +66,17 @@ def test_a_worker_returns_at_the_first_tick_after_its_tasks_have_become_too_shor
     assert orders == [(1, move.pid, "job")] * returns
 
 
-@pytest.mark.parametrize(("computed", "returns"), [(0.1, True), (0.9, False)])
-def test_a_placed_worker_is_judged_like_a_moved_one(computed: float, returns: bool) -> None:
+@pytest.mark.parametrize(
+    ("count", "computed", "served", "returns"),
+    [(2, 0.1, 0.3, True), (2, 0.9, 0.3, False), (30, 0.01, 0.03, True), (30, 0.0, 0.005, False)],
+)
+def test_placed_workers_are_judged_by_their_share(count: int, computed: float, served: float, returns: bool) -> None:
     made, _ = with_one_away()
-    made.returns.placed(77, 2, "pool", 10.0)
-    orders = []
+    pids, orders = range(100, 100 + count), []
+    for pid in pids:
+        made.returns.placed(pid, 2, "pool", 10.0)
     for age_s in range(1, 4):
-        locks = LockSample(100 * age_s, 0.0, computed * age_s)
-        worker = AwaySample(77, 2, computed * age_s, serving_s=50 + 0.3 * age_s, locks=locks)
-        orders += [one for one in tick(made, (SHIM,), 10.0 + age_s, worker) if isinstance(one, BringHome)]
-    assert [(one.pid, one.program) for one in orders] == [(77, "pool")] * returns
+        locks, serving_s = LockSample(100 * age_s, 0.0, computed * age_s), 50 + served * age_s
+        workers = [AwaySample(pid, 2, locks.cpu_s, serving_s=serving_s, locks=locks, is_placed=True) for pid in pids]
+        orders += [one for one in tick(made, (SHIM,), 10.0 + age_s, *workers) if isinstance(one, BringHome)]
+    assert [(one.pid, one.program) for one in orders] == [(pid, "pool") for pid in pids] * returns
