@@ -39,6 +39,8 @@ class Timed(msgspec.Struct, frozen=True):
     output: str
     work_s: float = 0.0
     away_s: float = 0.0
+    used_s: tuple[float, ...] = ()
+    """`work_s` by node."""
 
     @property
     def working_cores(self) -> float:
@@ -73,7 +75,7 @@ def timed(nodes: Sequence[Node], command: str, programs: Collection[str] | None 
         cpu_s_of(node.path_of(_FILE).read_bytes()[offset:], programs)
         for node, offset in zip(nodes, offsets, strict=True)
     ]
-    return Timed(seconds, output, sum(used_s), sum(used_s[1:]))
+    return Timed(seconds, output, sum(used_s), sum(used_s[1:]), tuple(used_s))
 
 
 def _users_processes(node: Node) -> set[str]:

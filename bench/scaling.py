@@ -47,7 +47,7 @@ _PEERS = (peers.DISTCC, peers.ICECREAM)
 _ORDINARY_JAIL = "ordinary-jail"
 """A further peer: openMosix itself, with options that keep GCC out of the compiler jail and cancel each other."""
 _NO_EFFECT = "-fbranch-probabilities -fno-branch-probabilities"
-_SETTLE_S = BELIEVED_S + 2.0
+SETTLE_S = BELIEVED_S + 2.0
 """The time in which the daemons learn of the quotas and loads of all nodes."""
 
 
@@ -99,10 +99,10 @@ def _build_beside(peer: str, setup: Scaled, seed: int, options: argparse.Namespa
             builders[tool] = partial(_build, nodes, project, make, _shuffled(homes[tool], project, seed, options.files))
             for node in nodes:
                 start_accounting(node)
-                _set_quota(node, setup.quota_percent)
+                set_quota(node, setup.quota_percent)
         threads = stack.enter_context(ThreadPoolExecutor(2 if setup.is_simultaneous else 1))
         for build in BUILDS:
-            time.sleep(_SETTLE_S)
+            time.sleep(SETTLE_S)
             moves_before = homes[OURS].log().count("move.done")
             running = {tool: threads.submit(builder) for tool, builder in builders.items()}
             ours, theirs = running[OURS].result(), running[peer].result()
@@ -141,7 +141,8 @@ def _build(nodes: list[Node], project: BuiltProject, make: str, objects: list[st
     return msgspec.structs.replace(run, output=digest)
 
 
-def _set_quota(node: Node, percent: int) -> None:
+def set_quota(node: Node, percent: int) -> None:
+    """Limit a node to so much of a processor.  Raises OSError."""
     groups = [group / f"node{node.number}" for group in cgroups.lab_groups(node.lab)]
     limited = [group for group in groups if (group / "cpu.max").exists() or (group / "cpu.cfs_quota_us").exists()]
     if not limited or not cgroups.set_quota(limited[0], percent):

@@ -13,8 +13,8 @@ from typing import Final, Generic, TypeVar
 from balancer.links import LinkSpeed
 
 FIRST_RUN: Final = 500, 32e6
-"""The round trips and bytes that are assumed of a program's first run on a host.  They are those of a C compiler."""
-LATER_RUN: Final = 100, 256e3
+"""The round trips and bytes that are assumed of a program's first run on a host.  Its compiler may be unlike home's."""
+LATER_RUN: Final = 30, 100e3
 USES_PER_FIRST_RUN: Final = 10.0
 PAUSE_S: Final = 30.0
 """A program is in use until it has not been seen for so long."""
