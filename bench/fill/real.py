@@ -10,6 +10,7 @@ from bench.fill import lab
 from bench.fill.model import GIVEN_UP_S, Shape
 
 _LOOK_S = 0.5
+_ONLY_MOVES = "[balancing]\nplace_at_exec = false\n"
 
 
 def emulated(nodes: int, cpus: int, mbit: float) -> Shape:
@@ -21,7 +22,7 @@ def seconds_until_full(pool: str, shape: Shape) -> float:
     """From the start of the workers; infinite if the hosts are not full within GIVEN_UP_S."""
     with (
         lab.nodes(shape.nodes, shape.mbit, shape.cpus) as cluster,
-        rig.daemons(cluster, ""),
+        rig.daemons(cluster, _ONLY_MOVES),
         lab.pool_on(home := cluster.nodes[1], pool, shape.nodes * shape.cpus) as running,
     ):
         began = time.monotonic()
