@@ -50,8 +50,8 @@ The parts of this installation, each with its main licence. The full terms are i
 venv/lib/*/site-packages/*.dist-info. A part from a distribution has the name and version of its source package.
 Debian keeps every version of those, and of criu, at https://snapshot.debian.org/package/NAME/.
 A part whose origin is "in PACKAGE" is built into that Python package, and no advisory of Debian covers it.
-Built-in code that states no version has no row: llhttp in aiohttp, upb in protobuf, and the Rust crates in iced-x86
-and netifaces2.
+Built-in code that states no version has no row: libffi in cffi, llhttp in aiohttp, upb in protobuf, and the Rust
+crates in iced-x86 and netifaces2.
 
 """
 

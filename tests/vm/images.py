@@ -84,8 +84,9 @@ def image(
     assert root == "ext4", "only a bare image can have another root"
     if installed == "previous":
         # That package has no bytecode, and an emulated machine does not compile it within the time-outs.
-        compile_all = "python3 -m compileall -q /usr/lib/openmosix/venv/lib"
-        return _with_package(release, extra, installed, previous_package(release), compile_all)
+        # It enables its units only under a running systemd.
+        afterwards = "python3 -m compileall -q /usr/lib/openmosix/venv/lib; systemctl enable omdiscd openmosix"
+        return _with_package(release, extra, installed, previous_package(release), afterwards)
     if reuse and (earlier := by_last_use(f"image-{release}{extra}-checkout-*")):
         return earlier[0]
     return _with_package(release, extra, installed, package())
@@ -113,7 +114,7 @@ def _with_package(release: int, extra: Extra, installed: Installed, deb: Path, a
     script = f"""
         printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
         chmod +x /usr/sbin/policy-rc.d
-        apt-get install -y --no-install-recommends /media/{deb.name}
+        apt-get install -y --no-install-recommends /media/{deb.relative_to(CACHE)}
         rm /usr/sbin/policy-rc.d
         {afterwards}
         if [ ! -e /media/cluster.key ]; then
@@ -122,7 +123,6 @@ def _with_package(release: int, extra: Extra, installed: Installed, deb: Path, a
         fi
         cp -p /media/cluster.key /etc/openmosix/
         printf %s {shlex.quote(toml(SETTINGS[installed]))} >{CONFIG}
-        systemctl enable omdiscd.service openmosix.service
     """
 
     def build(path: Path) -> None:

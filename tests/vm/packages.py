@@ -15,8 +15,8 @@ PREVIOUS = "d6686b3"
 _NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/dev/vm-tests.md")
 # What the chroot needs to reach the mirrors as this machine does.
 _NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
-# Each leaves one file in dist.
-_MAKE_DIST = "make dist FORMATS=deb; rm dist/PARTS dist/SHA256SUMS"
+# Each leaves one file or directory in dist.
+_MAKE_DIST = "make dist; mv dist release; mkdir dist; mv release dist"
 _MAKE_DEB = "DPKG_DEB_COMPRESSOR_TYPE=none make deb"
 _MAKE_INSTALL = """
     make install DESTDIR="$PWD/staged"
@@ -26,9 +26,10 @@ _MAKE_INSTALL = """
 """
 
 
-def package() -> Path:
-    """The package for all releases, of the checkout as it is now, uncommitted changes included."""
-    return _from_checkout(12, "package", ".deb", _MAKE_DIST)
+def package(suffix: str = ".deb") -> Path:
+    """A package for all releases, of the checkout as it is now, uncommitted changes included."""
+    (file,) = _from_checkout(12, "package", "", _MAKE_DIST).glob(f"*{suffix}")
+    return file
 
 
 def installed_files(release: int) -> Path:

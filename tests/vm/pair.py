@@ -1,4 +1,4 @@
-"""Two machines, or in the office three, and the cables between them. A checkout has at most one pair running.
+"""Two machines, in a few cases one or three, and their cables. A checkout has at most one pair running.
 
 The machines reach each other and nothing else, so packages are built in a chroot. Their settings switch the balancer
 off, and allow for emulation with `[timeouts] scale`. Release 0.1.0 has no such setting, so the pair `previous` needs
@@ -40,6 +40,7 @@ PAIRS: dict[str, tuple[Spec, ...]] = {
     "intel+amd": (Spec(cpu="Haswell-noTSX"), Spec(cpu="EPYC-Milan")),
     "previous": (Spec(installed="previous"), Spec(installed="previous")),
     "bare": (Spec(12, installed="nothing"), Spec(13, installed="nothing")),
+    "single": (Spec(12, extra="rpm"),),
     "office": (
         Spec(12, installed="nothing", owner="alice"),
         Spec(13, installed="nothing", owner="bob", root="btrfs"),
