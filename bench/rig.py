@@ -19,6 +19,7 @@ from omlab.desk import is_desk, missing_program
 from omlab.login import Login
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
+from omprotocol.processor_count import EMULATED_VARIABLE
 
 GIGABIT_MBIT, GIGABIT_DELAY_MS = 1000, 0.3
 TIMEOUT_S = 1800.0
@@ -55,12 +56,16 @@ def as_user(node: Node, command: str) -> str:
 
 
 @contextlib.contextmanager
-def daemons(cluster: Cluster, config: str) -> Iterator[None]:
-    """Run a daemon on each node, with `config` as its openmosix.toml.  Blocks until all have finished starting."""
+def daemons(cluster: Cluster, config: str, *, host_cpus: int = 0) -> Iterator[None]:
+    """Run a daemon on each node, with `config` as its openmosix.toml.  Blocks until all have finished starting.
+
+    `host_cpus`: how many processors the nodes other than the first claim to have.
+    """
     nodes = cluster.nodes.values()
     for node in nodes:
         node.path_of(_CONFIG).write_text(config)
-        node.start_daemon(wait=False)
+        claim = {EMULATED_VARIABLE: str(host_cpus)} if host_cpus and node.number != 1 else None
+        node.start_daemon(wait=False, environment=claim)
     for node in nodes:
         node.wait_for_daemon(TIMEOUT_S)
     for node in nodes:

@@ -123,10 +123,16 @@ class Node:
         """
         return wait_for(predicate, f"{what} on node {self.number}", timeout_s)
 
-    def start_daemon(self, *, wait: bool = True, arguments: tuple[str, ...] = ("-n", "-i", "eth1")) -> NodeProcess:
+    def start_daemon(
+        self,
+        *,
+        wait: bool = True,
+        arguments: tuple[str, ...] = ("-n", "-i", "eth1"),
+        environment: dict[str, str] | None = None,
+    ) -> NodeProcess:
         """Start omdiscd, logging to DAEMON_LOG, and wait for it if `wait`. Raises RuntimeError if it exits."""
         command = str(Path(sys.executable).parent / "omdiscd")
-        self._daemon = self.popen([command, *arguments], stdout=DAEMON_LOG, stderr=DAEMON_LOG)
+        self._daemon = self.popen([command, *arguments], stdout=DAEMON_LOG, stderr=DAEMON_LOG, environment=environment)
         if wait:
             self.wait_for_daemon()
         return self._daemon

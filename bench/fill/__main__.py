@@ -20,6 +20,8 @@ from tests.support import toolsets
 
 _COMMAND = "python -m bench.fill"
 _RATES_MBIT, _NODES, _CPUS = (1000, 10_000), (4, 16), 16
+_PLACED = "scikit-learn"
+"""The pool whose workers begin with an exec."""
 
 
 def _simulated_s(shape: Shape, unit: PoolCosts) -> float:
@@ -30,22 +32,38 @@ def _cells(cost: Cost) -> list[str]:
     return [*(f"{one:.2f}" for one in (cost.seconds, cost.home_s, cost.host_s)), f"{cost.sent_bytes / 1e6:.0f}"]
 
 
-def modelled(pools: list[str], *, compresses: bool) -> tuple[str, str]:
-    """The tables of the measured costs and of the modelled times."""
-    units, times = [], []
+def _times(unit: PoolCosts, dask: costs.DaskCosts, mbit: float) -> list[str]:
+    shapes = [Shape(nodes, _CPUS, mbit) for nodes in _NODES]
+    return [f"{seconds:.0f}" for shape in shapes for seconds in (_simulated_s(shape, unit), dask.seconds(shape))]
+
+
+def _placed_table(workers: costs.PlacedWorkers) -> str:
+    heads = "pool", "workers on the host", "home's CPU, s", "host's CPU, s", "MB sent", "helpers' MB: home", "host"
+    seconds = [f"{total / workers.count:.2f}" for total in (workers.home_s, workers.host_s)]
+    sizes = workers.sent_bytes, workers.home_helpers_bytes, workers.host_helpers_bytes
+    megabytes = [f"{total / workers.count / 1e6:.1f}" for total in sizes]
+    return markdown_table(heads, [[_PLACED, str(workers.count), *seconds, *megabytes]])
+
+
+def modelled(pools: list[str], *, compresses: bool) -> dict[str, str]:
+    """The tables of the measured costs and of the modelled times, by their marks in the manual."""
+    units, times, tables = [], [], {}
     for pool in pools:
         dask = costs.on_dask(pool)
         for mbit in _RATES_MBIT:
             unit, case = costs.moved(pool, mbit, compresses=compresses), [pool, f"{mbit // 1000}"]
             units.append([*case, *_cells(unit.further), f"{unit.first.sent_bytes / 1e6:.0f}"])
-            shapes = [Shape(nodes, _CPUS, mbit) for nodes in _NODES]
-            pairs = ((_simulated_s(shape, unit), dask.seconds(shape)) for shape in shapes)
-            times.append([*case, *(f"{seconds:.0f}" for pair in pairs for seconds in pair)])
+            times.append([*case, *_times(unit, dask, mbit)])
+        if pool == _PLACED:
+            unit, workers = costs.placed(pool, unit)
+            tables[f"{_COMMAND} --write (placed)"] = _placed_table(workers)
+            times += [[f"{pool}, placed", f"{mbit // 1000}", *_times(unit, dask, mbit)] for mbit in _RATES_MBIT]
     unit_heads = "seconds", "home's CPU, s", "host's CPU, s", "MB sent", "MB for a host's first"
     time_heads = [head for nodes in _NODES for head in (f"{nodes} × {_CPUS}", "dask")]
-    return markdown_table(["pool", "Gbit/s", *unit_heads], units), markdown_table(
-        ["pool", "Gbit/s", *time_heads], times
-    )
+    return tables | {
+        f"{_COMMAND} --write (costs)": markdown_table(["pool", "Gbit/s", *unit_heads], units),
+        f"{_COMMAND} --write": markdown_table(["pool", "Gbit/s", *time_heads], times),
+    }
 
 
 def checked(pools: list[str], shape: Shape) -> str:
@@ -84,8 +102,7 @@ def main() -> None:
     if options.check:
         tables = {f"{_COMMAND} --check --write": checked(pools, options.check)}
     else:
-        units, times = modelled(pools, compresses=not options.uncompressed)
-        tables = {f"{_COMMAND} --write (costs)": units, f"{_COMMAND} --write": times}
+        tables = modelled(pools, compresses=not options.uncompressed)
     for mark, table in tables.items():
         print(table, end="\n\n")
         if options.write:

@@ -1,7 +1,8 @@
-"""Measures on two virtual nodes what one worker costs: to move it, and to start it under dask."""
+"""Measures on two virtual nodes what one worker costs: to move it, to place it, and to start it under dask."""
 
 from __future__ import annotations
 
+import contextlib
 import statistics
 from pathlib import Path
 
@@ -11,9 +12,12 @@ from bench import pools_job, rig
 from bench.fill import fill_job, lab
 from bench.fill.model import Cost, PoolCosts, Shape
 from omlab.cluster import Cluster
+from omlab.node import Node
 from tests.support.traffic import sent_bytes
 
 _WORKERS = 3
+_FEW, _MANY = 2, 12
+"""The placed workers of one host."""
 _BY_HAND = '[balancing]\npolicy = "none"\n[migration]\ncompress_memory = {}\n'
 
 
@@ -27,6 +31,21 @@ class DaskCosts(msgspec.Struct, frozen=True):
     def seconds(self, shape: Shape) -> float:
         """A lower bound: all start at once from a local installation, and each host gets one copy of the data."""
         return max(self.scheduler_s, self.worker_s) + (shape.nodes - 1) * self.data_bytes / shape.bytes_per_s
+
+
+class PlacedWorkers(msgspec.Struct, frozen=True):
+    """What the `count` placed workers of one host have cost together, from their exec to the end of their first task.
+
+    `own_s`: the part of `host_s` that the workers have used themselves.  The helpers' sizes are proportional set sizes.
+    """
+
+    count: int
+    home_s: float
+    host_s: float
+    sent_bytes: float
+    own_s: float
+    home_helpers_bytes: float
+    host_helpers_bytes: float
 
 
 def _counters(cluster: Cluster) -> list[float]:
@@ -55,6 +74,49 @@ def moved(pool: str, mbit: float, *, compresses: bool = True) -> PoolCosts:
         rss_bytes = int(home.path_of(f"/proc/{first}/status").read_text().split("VmRSS:")[1].split()[0]) << 10
         costs = move(first), move(*others)
         return PoolCosts(rss_bytes, statistics.mean(used_s.values()), *costs, shares_data=pool == "data")
+
+
+def placed(pool: str, moved_costs: PoolCosts) -> tuple[PoolCosts, PlacedWorkers]:
+    """The costs for the model, from the difference between few and many workers; and the totals of the many."""
+    few, many = _place(pool, _FEW), _place(pool, _MANY)
+
+    def first_and_further(of_few: float, of_many: float) -> tuple[float, float]:
+        further = max(0.0, of_many - of_few) / (many.count - few.count)
+        return of_few - (few.count - 1) * further, further
+
+    totals = (few.home_s, many.home_s), (few.host_s, many.host_s), (few.sent_bytes, many.sent_bytes)
+    each = zip(*(first_and_further(*pair) for pair in totals), strict=True)
+    # A worker waits for each of its requests, so home's and the host's work for it follow one another.
+    first, further = (Cost(home_s + host_s, home_s, host_s, sent) for home_s, host_s, sent in each)
+    _, serial_s = first_and_further(few.host_s - few.own_s, many.host_s - many.own_s)
+    return msgspec.structs.replace(moved_costs, first=first, further=further, is_placed=True, serial_s=serial_s), many
+
+
+def _place(pool: str, count: int) -> PlacedWorkers:
+    """The host claims `count` processors.  The CPU time of the one worker at home is left out."""
+    with (
+        lab.nodes(2, 0) as cluster,
+        rig.daemons(cluster, "", host_cpus=count),
+        lab.pool_on(home := cluster.nodes[1], pool, 1 + count) as running,
+    ):
+        earlier = {node: set(node.processes()) for node in cluster.nodes.values()}
+        before, used_s = _counters(cluster), running.batch()
+        home_s, host_s, sent = _used_since(cluster, before)
+        away = [one["pid"] for one in lab.ask(home, "away")["away"]]
+        if len(away) != count:
+            raise RuntimeError(f"{len(away)} workers instead of {count} have started on the host:\n{home.log()}")
+        own_s = sum(used_s.pop(pid) for pid in away)
+        helpers = [_helpers_bytes(node, set(node.processes()) - pids) for node, pids in earlier.items()]
+        return PlacedWorkers(count, home_s - sum(used_s.values()), host_s, sent, own_s, *helpers)
+
+
+def _helpers_bytes(node: Node, pids: set[int]) -> float:
+    total_kb = 0
+    for path in (node.path_of(f"/proc/{pid}") for pid in pids):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            if (path / "comm").read_text().startswith("om-"):
+                total_kb += int((path / "smaps_rollup").read_text().split("Pss:")[1].split()[0])
+    return total_kb * 1024
 
 
 def on_dask(pool: str) -> DaskCosts:
