@@ -166,11 +166,9 @@ class HomeSockets:
         except BlockingIOError:
             asyncio.get_running_loop().call_later(BACKLOG_PAUSE_S, self._connect_own, message)
         except OSError:
-            self._table.post(EndOfInput(relay=message.relay))
-            self._table.post(Broken(relay=message.relay))
+            self._answer_connect(message.relay, None)
         else:
-            self.add(message.relay, sock)
-            self._table.post(ConnectionAccepted(relay=message.relay))
+            self._answer_connect(message.relay, sock)
 
     def connect_name_service(self, message: NameServiceConnected, user: Credentials) -> None:
         """Connect a new relay as the user, or tell the host that there is no connection."""
@@ -181,11 +179,18 @@ class HomeSockets:
                 sock.connect(message.path)
                 connected = socket_of(sock.fileno())
         except OSError:
-            self._table.post(EndOfInput(relay=message.relay))
-            self._table.post(Broken(relay=message.relay))
+            self._answer_connect(message.relay, None)
         else:
-            self.add(message.relay, connected)
-            self._table.post(ConnectionAccepted(relay=message.relay))
+            self._answer_connect(message.relay, connected)
+
+    def _answer_connect(self, relay: int, connected: socket.socket | None) -> None:
+        """Tell the host that the relay is connected, or that there is no connection."""
+        if connected is None:
+            self._table.post(EndOfInput(relay=relay))
+            self._table.post(Broken(relay=relay))
+        else:
+            self.add(relay, connected)
+            self._table.post(ConnectionAccepted(relay=relay))
 
     def _connect_abstract(self, number: int, name: bytes, address: bytes) -> None:
         """Connect a relay to an abstract name.  If that is gone, the error is reported at the first send."""
