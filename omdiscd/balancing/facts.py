@@ -180,7 +180,8 @@ class ProcessFactsOfHere:
             return pid in away or bool(member(pid).sample.exempt) or member(pid).sample.locked
 
         busy = {entry.pid: member(entry.pid).sample for entry in seen}
-        lasting = {pid for pid, one in busy.items() if one.program and not (is_too_short and is_too_short(one, now))}
+        young = (one for one in busy.values() if one.program and one.age_s < LINKED_AFTER_S)
+        lasting = {one.pid for one in young if not (is_too_short and is_too_short(one, now))}
         forest = self.forest = self._forest(busy, lasting, away, uptime, now)
         own = forest.subtrees(must_stay, largest_share, self._surveys.refused())
         subtrees = [pids for root, pids in own.items() if self._guest_above(root) is None]
