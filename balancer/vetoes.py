@@ -16,7 +16,7 @@ from balancer.runs import TOO_SHORT
 from omprotocol.reason import reworded
 
 YOUNG_S: Final = 2.0
-"""The age up to which a process is judged by the earlier runs of its program."""
+"""A younger process stays at home if it is expected to end too soon for a move to pay."""
 IMPORTS_S: Final = 1.0
 """The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
 IMPORTING_S, IMPORTING_READS = 2.0, 20
