@@ -223,7 +223,11 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:
         with overridden_syscalls(
-            request.system_v_shown, request.unscanned, request.hidden_fds, request.hidden_mappings
+            request.system_v_shown,
+            request.unscanned,
+            request.hidden_fds,
+            request.hidden_mappings,
+            skips_links=request.leave_running,
         ):
             yield
         return

@@ -12,10 +12,13 @@
   them in a pipe, which takes 0.1 s per GiB.
 * getdents64(2): descriptors that stay at home are missing from /proc/PID/fd, so CRIU does not touch them.
 * openat(2): in the same way, mappings that stay at home are missing from /proc/PID/smaps.
+* linkat(2): CRIU gives an open file that has lost its name a new link in the user's directory, and removes that link
+  again if the process is left running.  No restore can use it (images/hard_links.py), so the call only appears to
+  succeed.  Otherwise the directory's times would change, and inotify would report the link.
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
 
-All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c
-and criu/ipc_ns.c.
+All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c,
+criu/ipc_ns.c and criu/files-reg.c.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ from typing import NamedTuple
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, without
 from migrated.criu.aborted_dump import channels_kept_open
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.linux.kernel_features import PAGEMAP_SCAN
 from migrated.linux.libc import libc
 from migrated.linux.poll import readable
@@ -49,7 +53,7 @@ _FIRST_AT, _SECOND_AT, _OPTIONS_AT = 16, 24, 40
 _SCAN_RANGE, _SCAN_RANGE_AT = struct.Struct("QQ"), 16  # in struct pm_scan_arg; walk_end follows
 _Ranges = Mapping[int, Sequence[Run]]
 _Numbers = Mapping[int, Collection[int]]
-_SYS_OPENAT, _AT_FDCWD = 257, 0xFFFF_FF9C
+_SYS_OPENAT, _SYS_LINKAT, _AT_FDCWD = 257, 265, 0xFFFF_FF9C
 _SYS_GETDENTS64, _DIRENT = 217, struct.Struct("=16xHx")  # d_reclen of struct linux_dirent64; the name follows
 _IPC_CALLS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
 """shmctl, semctl, msgctl -> kind of object, index of the command argument, the command that reads one slot of the table
@@ -80,6 +84,8 @@ def overridden_syscalls(
     unscanned: _Ranges | None = None,
     hidden: _Numbers | None = None,
     unmapped: _Numbers | None = None,
+    *,
+    skips_links: bool = False,
 ) -> Iterator[None]:
     """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
@@ -87,6 +93,7 @@ def overridden_syscalls(
     `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
     `unscanned`: by PID, the ranges in which CRIU finds no pages.
     `hidden`: by PID, the descriptors that it does not find.  `unmapped`: the same for mappings, by their starts.
+    `skips_links`: it makes no hard links.
     The calling thread keeps the filter afterwards.  Raises OSError.
     """
     reader, writer = os.pipe()
@@ -97,7 +104,9 @@ def overridden_syscalls(
     )
     server.start()  # before the filter, which it would inherit
     try:
-        program = _filter(ipc=shown is not None, scans=bool(unscanned), listings=bool(hidden), opens=bool(unmapped))
+        program = _filter(
+            ipc=shown is not None, scans=bool(unscanned), listings=bool(hidden), opens=bool(unmapped), links=skips_links
+        )
         os.write(writer, struct.pack("i", _listener(program)))
         yield
     finally:
@@ -134,13 +143,14 @@ def _thread_statuses(pid: int) -> Iterator[dict[str, str]]:
 
 
 def _filter(
-    *, ipc: bool, scans: bool = False, listings: bool = False, opens: bool = False
+    *, ipc: bool, scans: bool = False, listings: bool = False, opens: bool = False, links: bool = False
 ) -> list[tuple[int, int, int, int]]:
     """The BPF program as (opcode, jump if true, jump if false, operand).
 
-    `ipc`, `scans`, `listings`, `opens`: also intercept System V calls, PAGEMAP_SCAN, getdents64, and openat.
+    `ipc`, `scans`, `listings`, `opens`, `links`: also intercept System V calls, PAGEMAP_SCAN, getdents64, openat,
+    and linkat.
     """
-    calls = [*(_IPC_CALLS if ipc else ()), *([_SYS_GETDENTS64] if listings else ())]
+    calls = [*(_IPC_CALLS if ipc else ()), *[_SYS_GETDENTS64] * listings, *[_SYS_LINKAT] * links]
     to_end = len(calls) + 12
     scan = [
         (_LOAD, 0, 0, 0),
@@ -209,6 +219,8 @@ def _answer_all(listener: int, control_fd: int, omissions: _Omissions) -> None:
                 if _open_without_mappings(listener, opening, omissions.unmapped):
                     continue
                 answer = _CONTINUE
+            elif call == _SYS_LINKAT:
+                answer = _answer_link(caller, arguments)
             elif call == _SYS_PRLIMIT64:
                 answer = _answer_prlimit(caller, arguments, limits_of)
             else:
@@ -224,6 +236,20 @@ def _answer_prlimit(
         with contextlib.suppress(ProcessGone, KeyError, OSError):  # then the kernel reports the error
             _write(caller, old, struct.pack("QQ", *limits_of(pid)[limit]))
             return 0, 0, 0
+    return _CONTINUE
+
+
+def _answer_link(caller: int, arguments: list[int]) -> _Answer:
+    """The kernel answers if a file has that name, since CRIU would remove it after a success."""
+    fd, _, directory, name_at = arguments[:4]
+    with contextlib.suppress(OSError), contextlib.ExitStack() as held:  # then the kernel reports the error
+        held.callback(os.close, file := os.open(f"/proc/{caller}/fd/{fd}", os.O_PATH))
+        name = b"/proc/%d/fd/%d/%s" % (caller, directory, read_path_argument(caller, name_at))
+        if file_system_of(file).counts_links:  # elsewhere CRIU learns from this call that it must copy the file
+            try:
+                os.lstat(name)
+            except FileNotFoundError:
+                return 0, 0, 0
     return _CONTINUE
 
 

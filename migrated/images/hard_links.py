@@ -1,7 +1,7 @@
 """Reopen a file whose name was removed by another hard link to it.
 
-Programs write a file under a temporary name, link it into place and remove the first name; so does sem_open(3).  CRIU
-creates a link to such a file for the restore, but removes it at once if the dumped process is left running.  Reads
+Programs write a file under a temporary name, link it into place and remove the first name; so does sem_open(3).  CRIU's
+images name a new link to such a file, which does not outlast the dump if the dumped process is left running.  Reads
 /proc, and lists the directory of the removed name.
 """
 

@@ -33,6 +33,8 @@ class FileSystem(NamedTuple):
     """A file can be opened by its handle, which CRIU needs to dump an inotify watch."""
     has_subvolumes: bool = False
     """Each has its own device number in stat(2) and its own quota.  /proc lists them all under one other number."""
+    counts_links: bool = True
+    """An open file whose last name has been removed has a link count of 0."""
 
 
 def _local(magic: int) -> FileSystem:
@@ -51,7 +53,7 @@ _BY_NAME: Final = {
     "f2fs": _watched(0xF2F52010),
     **dict.fromkeys(("tmpfs", "devtmpfs"), _watched(0x01021994)._replace(times_show_stores=False)),
     # A first write replaces the file by a copy, and the layers can be used directly.
-    "overlay": _local(0x794C7630)._replace(has_handles=False),
+    "overlay": _local(0x794C7630)._replace(has_handles=False, counts_links=False),
     "zfs": _local(0x2FC12FC1),
     "bcachefs": _local(0xCA451A4E),
     "squashfs": _local(0x73717368),

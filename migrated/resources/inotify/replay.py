@@ -55,7 +55,7 @@ _NODE: Final = struct.Struct("=II")
 """The start of a FUSE file handle: the upper and lower halves of the node ID."""
 _ELSEWHERE: Final = ".openmosix-elsewhere"
 _CRIU_LINK: Final = re.compile(rb"link_remap\.\d+")
-"""The name that CRIU gives, during a move, to an open file whose own name it cannot find."""
+"""The name that CRIU gives to an open file that has lost its own, unless criu/syscall_overrides.py prevents that."""
 
 _DirEntry = tuple[int, bytes]
 """Descriptor of a directory, and a name in it."""

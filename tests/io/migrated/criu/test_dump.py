@@ -85,6 +85,35 @@ def test_a_live_connection_is_not_touched(guest: Guest, tmp_path: Path) -> None:
             assert guest.ask("s.recv(9)") == b"hello"
 
 
+def _hold_file_by_a_removed_name(guest: Guest, directory: Path) -> None:
+    directory.mkdir()
+    (first := directory / "first").touch()
+    guest.say(f"eval globals().update(held=open({str(first)!r}))")
+    guest.answer()
+    (directory / "second").hardlink_to(first)
+    first.unlink()
+    os.utime(directory, (0, 0))
+    guest.freeze()
+
+
+def test_a_file_that_has_lost_its_name_gets_no_temporary_link(guest: Guest, tmp_path: Path) -> None:
+    _hold_file_by_a_removed_name(guest, directory := tmp_path / "files")
+    run_dump(request(guest, images := tmp_path / "images"))
+    assert directory.stat().st_mtime == 0
+    assert os.fsencode(directory / "second") in (images / "files.img").read_bytes()
+    still_frozen_then_sane(guest)
+
+
+def test_a_file_with_the_name_of_that_link_is_kept(guest: Guest, tmp_path: Path) -> None:
+    _hold_file_by_a_removed_name(guest, directory := tmp_path / "files")
+    for path in (taken := [directory / f"link_remap.{number}" for number in range(500)]):
+        path.touch()
+    with pytest.raises(CriuError):
+        run_dump(request(guest, tmp_path / "images"))
+    assert all(path.exists() for path in taken)
+    still_frozen_then_sane(guest)
+
+
 def test_a_page_stream_that_breaks_ends_the_dump(guest: Guest, tmp_path: Path) -> None:
     guest.freeze()
     near, far = socket.socketpair()
