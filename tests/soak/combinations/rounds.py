@@ -54,6 +54,8 @@ class Round:
         """The workers that the last outage has hit."""
         self._struck: dict[int, tuple[Work, str]] = {}
         """Those that any outage has hit, with their ways."""
+        self._earlier = self._users_programs()
+        """The idle programs of a desk."""
 
     def play(self, always_keep: bool = False) -> list[str]:
         """Returns what was wrong.  The plan, the files and the logs are then kept."""
@@ -167,12 +169,12 @@ class Round:
             work.open_gate("end")
         self._stage.until(lambda: all(work.is_over() for work in self._works), "the end of the work")
         # Until then, a request of a dead worker may still arrive.
-        self._stage.until(lambda: not self._bodies(), "the end of the bodies on the host")
+        self._stage.until(lambda: self._users_programs() <= self._earlier, "the end of the bodies on the host")
 
-    def _bodies(self) -> str:
-        return self._host.run(
-            ["pgrep", "--uid", ORDINARY_USER, "--runstates", "DRSTt", "perl|python|sh|git|java"], check=False
-        ).stdout
+    def _users_programs(self) -> set[str]:
+        """The PIDs on the host of all that a job may run."""
+        search = ["pgrep", "--uid", ORDINARY_USER, "--runstates", "DRSTt", "perl|python|sh|git|java"]
+        return set(self._host.run(search, check=False).stdout.split())
 
     def _judge(self) -> list[str]:
         wrong = []
