@@ -20,6 +20,7 @@ from tests.support.clusters import configure, own_cluster
 from tests.support.first_release import (
     FIFTH_RELEASE,
     SECOND_RELEASE,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     THIRD_RELEASE,
     earlier_command,
@@ -231,7 +232,7 @@ def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(ru
 @pytest.mark.slow
 @pytest.mark.history
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", [FIFTH_RELEASE, SIXTH_RELEASE])
+@pytest.mark.parametrize("release", [FIFTH_RELEASE, SIXTH_RELEASE, SEVENTH_RELEASE])
 def test_a_pool_that_is_away_and_a_checkpoint_survive_a_rolling_upgrade(nodes: list[Node], release: str) -> None:
     home, host = nodes
     as_user = {"user": "om", "directory": "/tmp"}
