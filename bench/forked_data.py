@@ -10,7 +10,6 @@ If KSM runs on this machine, the move counts until the pages are merged, and get
 from __future__ import annotations
 
 import argparse
-import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +21,7 @@ from migrated.linux.kernel_features import is_merging_pages
 from omlab.node import Node
 from omlab.node_root import ORDINARY_USER
 from omlab.process import PIPE
+from tests.support.traffic import sent_bytes
 
 _JOB = """
 import multiprocessing, os, sys, time, zlib
@@ -42,16 +42,11 @@ _SHIMS_EXIT_S = 3.0
 
 
 def _memory_mb(node: Node) -> float:
-    total_kb = 0
-    for pid in node.processes():
-        with contextlib.suppress(OSError, IndexError):  # it has ended
-            total_kb += int(node.path_of(f"/proc/{pid}/smaps_rollup").read_text().split("Pss:")[1].split()[0])
-    return total_kb * 1024 / 1e6
+    return rig.proportional_bytes(node, node.processes()) / 1e6
 
 
 def _sent_mb(node: Node) -> float:
-    lines = Path(f"/proc/{node.init_pid}/net/dev").read_text().splitlines()
-    return sum(int(line.split()[9]) for line in lines if "eth1:" in line) / 1e6
+    return sent_bytes(node) / 1e6
 
 
 def _wait_for_merging() -> None:

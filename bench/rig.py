@@ -88,6 +88,16 @@ def used_cpu_s(cluster: Cluster, node: int = 0) -> float:
     raise RuntimeError("no cgroup of this machine counts CPU time")
 
 
+def proportional_bytes(node: Node, pids: Iterable[int], name_prefix: str = "") -> int:
+    """The proportional set size of those of the processes whose name begins with `name_prefix`."""
+    total_kb = 0
+    for path in (node.path_of(f"/proc/{pid}") for pid in pids):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            if (path / "comm").read_text().startswith(name_prefix):
+                total_kb += int((path / "smaps_rollup").read_text().split("Pss:")[1].split()[0])
+    return total_kb * 1024
+
+
 def use_gigabit_links(cluster: Cluster) -> None:
     """Limit each node's link to 1 Gbit/s, and add 0.3 ms to each round trip between node 1 and another."""
     for node in cluster.nodes.values():

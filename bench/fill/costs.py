@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import statistics
 from pathlib import Path
 
@@ -12,7 +11,7 @@ from bench import pools_job, rig
 from bench.fill import fill_job, lab
 from bench.fill.model import Cost, PoolCosts, Shape
 from omlab.cluster import Cluster
-from omlab.node import Node
+from tests.support.placed_lab import is_placed
 from tests.support.traffic import sent_bytes
 
 _WORKERS = 3
@@ -102,21 +101,12 @@ def _place(pool: str, count: int) -> PlacedWorkers:
         earlier = {node: set(node.processes()) for node in cluster.nodes.values()}
         before, used_s = _counters(cluster), running.batch()
         home_s, host_s, sent = _used_since(cluster, before)
-        away = [one["pid"] for one in lab.ask(home, "away")["away"]]
+        away = [pid for pid in used_s if is_placed(home, pid)]
         if len(away) != count:
             raise RuntimeError(f"{len(away)} workers instead of {count} have started on the host:\n{home.log()}")
         own_s = sum(used_s.pop(pid) for pid in away)
-        helpers = [_helpers_bytes(node, set(node.processes()) - pids) for node, pids in earlier.items()]
+        helpers = [rig.proportional_bytes(node, set(node.processes()) - pids, "om-") for node, pids in earlier.items()]
         return PlacedWorkers(count, home_s - sum(used_s.values()), host_s, sent, own_s, *helpers)
-
-
-def _helpers_bytes(node: Node, pids: set[int]) -> float:
-    total_kb = 0
-    for path in (node.path_of(f"/proc/{pid}") for pid in pids):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
-            if (path / "comm").read_text().startswith("om-"):
-                total_kb += int((path / "smaps_rollup").read_text().split("Pss:")[1].split()[0])
-    return total_kb * 1024
 
 
 def on_dask(pool: str) -> DaskCosts:

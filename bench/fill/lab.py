@@ -79,6 +79,8 @@ class RunningPool:
 def pool_on(home: Node, pool: str, workers: int, *, on_dask: bool = False) -> Iterator[RunningPool]:
     """Blocks until the main program has its data.  The workers end with the cluster at the latest."""
     argv = [PYTHON, "fill_job.py", pool, str(workers)]
-    argv = ["env", "OPENBLAS_NUM_THREADS=1", *([*argv, home.address] if on_dask else ["mosrun", "--wide", *argv])]
+    # --wide leaves a program alone if its affinity has fewer processors than its node claims.
+    wide = [f"{EMULATED_VARIABLE}=1", "mosrun", "--wide"]
+    argv = ["env", "OPENBLAS_NUM_THREADS=1", *([*argv, home.address] if on_dask else [*wide, *argv])]
     with home.popen(argv, user=ORDINARY_USER, directory=ORDINARY_HOME, stdin=PIPE, stdout=PIPE, stderr=_ERRORS) as job:
         yield RunningPool(home, job)
