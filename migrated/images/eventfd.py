@@ -62,9 +62,13 @@ def make_semaphores(images_dir: str) -> dict[str, int]:
 
 
 def counts_as_semaphore(pid: int, fd: int) -> bool:
-    """Whether this eventfd of a frozen or stopped process is a semaphore.  Raises OSError."""
-    if kernel_features.has(kernel_features.Feature.EVENTFD_SEMAPHORE_INFO):
-        return fdinfo_field(pid, fd, "eventfd-semaphore") == "1"
+    """Whether this eventfd of a frozen or stopped process is a semaphore.  Raises OSError.
+
+    It cannot probe the kernel's feature: in a jail's subreaper, /proc/self shows the guest's parent at home.
+    """
+    shown = fdinfo_field(pid, fd, "eventfd-semaphore")
+    if shown and not kernel_features.is_switched_off(kernel_features.Feature.EVENTFD_SEMAPHORE_INFO):
+        return shown == "1"
     counter = copy_descriptor(pid, fd)
     try:
         return _reads_one_at_a_time(counter, int(fdinfo_field(pid, fd, "eventfd-count"), 16))

@@ -38,6 +38,7 @@ ROWS = [
     ("servers/port_taken", "away"),
     ("paths/long_paths", "away, home"),
     ("namesakes/replaced_meanwhile", "away"),
+    ("queues/semaphores", "away, on, home"),
 ]
 SLOW_ROWS = [
     ("clocks/poll_timeout", "after failed moves"),
