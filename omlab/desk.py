@@ -32,16 +32,18 @@ install -m 666 /dev/null {_LOG}
 echo "$0" >/run/online
 mount --bind /run/online /sys/devices/system/cpu/online
 """
-# Like the programs of a desktop, each has nscd's cache mapped, and some descriptors of its own.
+# Like the programs of a desktop, each has nscd's cache mapped, and some descriptors of its own.  The pipes are
+# small, because all nodes share one user's fs.pipe-user-pages-soft, beyond which each new pipe has only two pages.
 _IDLE = f"""\
-import os, pwd, signal
+import fcntl, os, pwd, signal
 pwd.getpwuid(os.getuid())
 for _ in range({IDLE_PROGRAMS}):
     if not os.fork():
         os.setsid()
         os.closerange(1, 3)
         for _ in range(5):
-            os.pipe(), os.eventfd(0), os.open("/etc/passwd", os.O_RDONLY)
+            fcntl.fcntl(os.pipe()[0], fcntl.F_SETPIPE_SZ, 4096)
+            os.eventfd(0), os.open("/etc/passwd", os.O_RDONLY)
         signal.pause()
 """
 
