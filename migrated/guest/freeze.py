@@ -43,7 +43,7 @@ async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wa
     loop, jail = asyncio.get_running_loop(), guest.jail
     soon_s = loop.time() + SETTLING_S
     for _ in range(_TRIES):
-        waits = await freeze_settled(jail, guest.body, calls)
+        waits = await freeze_settled(guest, calls)
         tree_pids = jail.pids()
         if not (why := _transient_reason(tree_pids)):
             found = await guest.obstacles(tree_pids, for_dump=True)
@@ -57,14 +57,14 @@ async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wa
 
 async def freeze_for_capture(guest: GuestState, calls: GuestCalls, *, with_orphans: bool) -> list[Wait]:
     """Like `freeze_settled`, but try a few times more while a resource kind is unsettled."""
-    jail, body = guest.jail, guest.body
-    waits = await freeze_settled(jail, body, calls, with_orphans=with_orphans)
+    jail = guest.jail
+    waits = await freeze_settled(guest, calls, with_orphans=with_orphans)
     for _ in range(_CAPTURE_TRIES):
         if calls.recalls.should_stay_frozen or not await guest.obstacles(jail.pids(), for_dump=False):
             break
         thaw_and_resume(jail.pids(), jail, waits)
         await _until_settled(guest, jail.pids())
-        waits = await freeze_settled(jail, body, calls, with_orphans=with_orphans)
+        waits = await freeze_settled(guest, calls, with_orphans=with_orphans)
     return waits
 
 
@@ -81,14 +81,15 @@ async def _until_settled(guest: GuestState, tree_pids: list[int]) -> None:
             return
 
 
-async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_orphans: bool = False) -> list[Wait]:
-    """Freeze the tree of `body` at a moment when it can move, and return the timed waits that this interrupted.
+async def freeze_settled(guest: GuestState, calls: GuestCalls, *, with_orphans: bool = False) -> list[Wait]:
+    """Freeze the tree at a moment when it can move, and return the timed waits that this interrupted.
 
     It cannot move during a vfork, whose parent cannot be stopped.  For a recall, a vfork that lasts is undone.  Only a
     restore in place can be made `with_orphans`; a dump would leave them behind.  Intercepted system calls are answered
     first.
     Raises Stays, MosixError, TimeoutError.
     """
+    jail, body = guest.jail, guest.body
     for attempt in range(_TRIES):
         if confined := calls.recalls.sandboxes.reason(jail.pids(), body):
             raise Stays(confined)
@@ -101,7 +102,7 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_o
             await freeze_jail(jail, calls)
             waits = write_time_left(waits)
             if undoes:
-                await _undo_vforks(jail, body, calls, waits, only_waiting=attempt < _BUSY_VFORK_TRIES)
+                await _undo_vforks(guest, calls, waits, only_waiting=attempt < _BUSY_VFORK_TRIES)
                 left = jail.pids()
                 waits = [wait for wait in waits if wait.pid in left]
             why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
@@ -119,13 +120,17 @@ def _has_better_moment(tree_pids: list[int], calls: GuestCalls) -> bool:
     return (not calls.recalls.is_asking_in_mount and may_compare_files(tree_pids)) or is_in_handler(tree_pids)
 
 
-async def _undo_vforks(jail: TreeJail, body: int, calls: GuestCalls, waits: list[Wait], *, only_waiting: bool) -> None:
+async def _undo_vforks(guest: GuestState, calls: GuestCalls, waits: list[Wait], *, only_waiting: bool) -> None:
     """The tree is frozen before and after this, unless it raises."""
+    jail = guest.jail
+    guest.link.pause_sync_points(is_paused=True)  # this loop waits for a killed child, which may close a locked file
     try:
-        undo_vforks(sorted(jail.pids(), key=lambda pid: pid != body), jail, waits, only_waiting=only_waiting)
+        undo_vforks(sorted(jail.pids(), key=lambda pid: pid != guest.body), jail, waits, only_waiting=only_waiting)
     except BaseException:
         thaw_and_resume(jail.pids(), jail, waits)
         raise
+    finally:
+        guest.link.pause_sync_points(is_paused=False)
     await freeze_jail(jail, calls)
 
 

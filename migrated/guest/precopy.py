@@ -47,7 +47,7 @@ class GuestPrecopy:
         guest, jail = self._guest, self._guest.jail
         if needs_freeze():
             await self._calls.settle()
-            waits = await freeze_settled(jail, guest.body, self._calls, with_orphans=True)
+            waits = await freeze_settled(guest, self._calls, with_orphans=True)
             try:
                 until_asleep(jail.pids())
                 self.precopy.track(order.areas, guest.pids_by_name(), jail)
