@@ -20,7 +20,7 @@ from migrated.probe.sockets.state import CLOSED
 FIRST_SEQUENCE = 1 << 20
 WINDOW_SCALE = 10
 SEGMENT_BYTES = 65000
-_TCPI_OPT_SACK, _TCPI_OPT_WSCALE = 2, 4
+_TCPI_OPT_TIMESTAMPS, _TCPI_OPT_SACK, _TCPI_OPT_WSCALE = 1, 2, 4
 _ESTABLISHED = 1
 _FIN_RECEIVED = {8, 9, 11}
 """CLOSE_WAIT, LAST_ACK, CLOSING (include/net/tcp_states.h)."""
@@ -120,10 +120,11 @@ def _write_stream(images_dir: str, inode: int, unread: bytes = b"", *, window: i
         outq_len=0,
         outq_seq=FIRST_SEQUENCE,
         unsq_len=0,
-        opt_mask=_TCPI_OPT_SACK | _TCPI_OPT_WSCALE,
+        opt_mask=_TCPI_OPT_TIMESTAMPS | _TCPI_OPT_SACK | _TCPI_OPT_WSCALE,
         snd_wscale=WINDOW_SCALE,
         rcv_wscale=WINDOW_SCALE,
         mss_clamp=SEGMENT_BYTES,
+        timestamp=0,
     )
     if window:
         stream.snd_wl1 = stream.rcv_wup = FIRST_SEQUENCE

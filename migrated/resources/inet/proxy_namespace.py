@@ -24,7 +24,7 @@ from migrated.resources.inet.replacement.tcp_queues import (
 _TRANSPARENT = {socket.AF_INET: (socket.SOL_IP, 19), socket.AF_INET6: (socket.IPPROTO_IPV6, 75)}
 _BATCH = 64
 _TCP_REPAIR_OPTIONS = 22
-_MAXIMUM_SEGMENT, _WINDOW, _SELECTIVE_ACKS = 2, 3, 4
+_MAXIMUM_SEGMENT, _WINDOW, _SELECTIVE_ACKS, _TIMESTAMPS = 2, 3, 4, 8
 _BUSY_S = 0.002
 _FRAME_BYTES = 10 + 65535
 
@@ -85,7 +85,10 @@ class ProxyNamespace:
             sock.setsockopt(socket.IPPROTO_TCP, TCP_QUEUE_SEQ, struct.pack("I", FIRST_SEQUENCE))
         sock.connect(target)
         scales = WINDOW_SCALE | WINDOW_SCALE << 16
-        options = struct.pack("6I", _MAXIMUM_SEGMENT, SEGMENT_BYTES, _WINDOW, scales, _SELECTIVE_ACKS, 0)
+        # Without timestamps, TIME_WAIT would bar the peer's next connection from the same port for a minute.
+        options = struct.pack(
+            "8I", _MAXIMUM_SEGMENT, SEGMENT_BYTES, _WINDOW, scales, _SELECTIVE_ACKS, 0, _TIMESTAMPS, 0
+        )
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR_OPTIONS, options)
         sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
         # Leaving repair mode clears this option.  Without it, the body could not connect to the same peer again.

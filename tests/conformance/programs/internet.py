@@ -162,6 +162,41 @@ def unaccepted() -> None:
     with_peer(mover, peer)
 
 
+@row("a client calls again from the port of a connection that was open during a move", "forks")
+def same_port() -> None:
+    server = socket.create_server(("127.0.0.1", 0))
+    server.settimeout(20)
+    gate_out, gate_in = os.pipe()
+
+    def mover() -> None:
+        while calm():
+            os.write(gate_in, b"x")
+            with server.accept()[0] as first:
+                step()
+                first.sendall(b"moved")
+                equal(first.recv(5), b"")
+            with server.accept()[0] as second:
+                equal(second.recv(5), b"again")
+
+    def peer() -> None:
+        os.close(gate_in)
+        name = server.getsockname()
+        server.close()
+        while os.read(gate_out, 1):
+            with socket.socket() as first, socket.socket() as second:
+                for call in first, second:
+                    call.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                first.connect(name)
+                second.bind(first.getsockname())
+                equal(first.recv(5), b"moved")
+                first.shutdown(socket.SHUT_WR)
+                equal(first.recv(5), b"")
+                second.connect(name)
+                second.sendall(b"again")
+
+    with_peer(mover, peer)
+
+
 @row("epoll over connections, edge-triggered", "forks")
 def edges() -> None:
     server = socket.create_server(("127.0.0.1", 0))

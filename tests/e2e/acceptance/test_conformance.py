@@ -39,6 +39,7 @@ ROWS = [
     ("paths/long_paths", "away, home"),
     ("namesakes/replaced_meanwhile", "away"),
     ("queues/semaphores", "away, on, home"),
+    ("internet/same_port", "away, home"),
 ]
 SLOW_ROWS = [
     ("clocks/poll_timeout", "after failed moves"),
