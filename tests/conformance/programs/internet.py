@@ -186,6 +186,7 @@ def same_port() -> None:
             with socket.socket() as first, socket.socket() as second:
                 for call in first, second:
                     call.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                first.bind(("127.0.0.1", 0))  # connect() would share its port with other programs' connections
                 first.connect(name)
                 second.bind(first.getsockname())
                 equal(first.recv(5), b"moved")
