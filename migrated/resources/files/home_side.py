@@ -94,6 +94,7 @@ class HomeFiles(HomeSide):
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.source is None:
+            self._files.offsets.read_again()
             prepare.add(self._plan(None))
             self._names_before = self._names(None)
 

@@ -98,6 +98,14 @@ class HomeOffsets(_Offsets):
                 self._files[entry.fd] = _SyncedOffset(copy_descriptor(pid, entry.fd), entry.position)
                 self._body_offsets[entry.fd] = entry.position
 
+    def read_again(self) -> None:
+        """Before the first body is made: processes at home may have moved the offsets since the survey.
+
+        The body starts with a copy of the input that waits in its pipes, which may tell it of such a move.
+        """
+        for number, file in self._files.items():
+            file.told = self._body_offsets[number] = file.offset()
+
     @property
     def followed(self) -> dict[int, tuple[int, int]]:
         """The offsets that a guest shim is to synchronize: descriptor -> inode number and agreed offset."""

@@ -56,6 +56,6 @@ def test_the_next_player_sees_the_last_change(lab, game):
     assert len(outcome.recalls) == (away if game.channel == "Value" else 0), outcome.recalls
 
 
-@pytest.mark.parametrize("channel", ["flock", slow("semaphore"), slow("pipe"), slow("mkdir")])
+@pytest.mark.parametrize("channel", ["flock", "pipe", slow("semaphore"), slow("mkdir")])
 def test_the_rule_holds_while_the_players_move(lab, channel):
     assert [wrong for wrong in play_on_tour(lab, channel, laps=3) if (channel, wrong[0]) not in KNOWN_DIFFERENCES] == []
