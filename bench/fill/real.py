@@ -19,7 +19,7 @@ def emulated(nodes: int, cpus: int, mbit: float) -> Shape:
 
 
 def seconds_until_full(pool: str, shape: Shape) -> float:
-    """From the start of the workers; infinite if the hosts are not full within GIVEN_UP_S."""
+    """From the start of the workers.  Raises TimeoutError if the hosts are not full within GIVEN_UP_S."""
     with (
         lab.nodes(shape.nodes, shape.mbit, shape.cpus) as cluster,
         rig.daemons(cluster, _ONLY_MOVES),
@@ -32,4 +32,4 @@ def seconds_until_full(pool: str, shape: Shape) -> float:
             if all(away[host] == shape.cpus for host in range(2, shape.nodes + 1)):
                 return time.monotonic() - began
             time.sleep(_LOOK_S)
-        return float("inf")
+        raise TimeoutError(f"the hosts are not full after {GIVEN_UP_S:.0f} s; try fewer nodes or processors")
