@@ -136,8 +136,8 @@ class Sampler:
             is_runnable = fields[0] == b"R" or (before is None and threads > 1 and _has_runnable_thread(pid))
             changed = before is None or cpu_s > known or is_runnable
             delay_s = _run_delay_s(pid, threads) if changed else (before.run_delay_s if before else 0.0)
-            # Reread the uid: cron, su and sshd start jobs as root and then drop privileges.
-            uid = os.stat(f"/proc/{pid}").st_uid if before is None or changed else before.uid
+            # Reread the uid: cron, su and sshd start jobs as root, and drop privileges within one clock tick.
+            uid = os.stat(f"/proc/{pid}").st_uid
         except (OSError, ValueError, IndexError):
             self._seen.pop(pid, None)
             return

@@ -90,6 +90,23 @@ def test_a_job_that_root_has_started_for_a_user_becomes_the_users() -> None:
             job.kill()
 
 
+@pytest.mark.root
+def test_the_new_user_of_a_launcher_that_only_waits_is_noticed() -> None:
+    code = f"import os; print(flush=True); input(); os.setuid({USER}); print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
+        sampler = Sampler()
+        job.stdout.readline()
+        time.sleep(0.1)
+        assert sampler.look_at(job.pid, time.monotonic()).uid == 0
+        os.write(job.stdin.fileno(), b"\n")
+        job.stdout.readline()
+        time.sleep(0.1)
+        for _ in range(16):  # an idle process is not read in every scan
+            sampler.sweep(time.monotonic())
+        assert sampler.processes[job.pid].uid == USER
+        job.communicate(b"\n")
+
+
 def test_cpu_time_and_delay_of_a_process_only_grow(spinner: int) -> None:
     sampler = Sampler()
     before = _found(sampler, spinner)
