@@ -104,9 +104,9 @@ def overridden_syscalls(
     )
     server.start()  # before the filter, which it would inherit
     try:
-        program = _filter(
-            ipc=shown is not None, scans=bool(unscanned), listings=bool(hidden), opens=bool(unmapped), links=skips_links
-        )
+        wanted = dict.fromkeys(_IPC_CALLS, shown is not None) | {_SYS_GETDENTS64: bool(hidden)}
+        wanted[_SYS_LINKAT] = skips_links
+        program = _filter([call for call in wanted if wanted[call]], scans=bool(unscanned), opens=bool(unmapped))
         os.write(writer, struct.pack("i", _listener(program)))
         yield
     finally:
@@ -142,15 +142,11 @@ def _thread_statuses(pid: int) -> Iterator[dict[str, str]]:
                 yield status_fields(f"{pid}/task/{tid}")
 
 
-def _filter(
-    *, ipc: bool, scans: bool = False, listings: bool = False, opens: bool = False, links: bool = False
-) -> list[tuple[int, int, int, int]]:
+def _filter(calls: Sequence[int], *, scans: bool, opens: bool) -> list[tuple[int, int, int, int]]:
     """The BPF program as (opcode, jump if true, jump if false, operand).
 
-    `ipc`, `scans`, `listings`, `opens`, `links`: also intercept System V calls, PAGEMAP_SCAN, getdents64, openat,
-    and linkat.
+    `calls`: also intercept these system calls.  `scans`, `opens`: the same for PAGEMAP_SCAN and a relative openat.
     """
-    calls = [*(_IPC_CALLS if ipc else ()), *[_SYS_GETDENTS64] * listings, *[_SYS_LINKAT] * links]
     to_end = len(calls) + 12
     scan = [
         (_LOAD, 0, 0, 0),
