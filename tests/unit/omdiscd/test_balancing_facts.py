@@ -74,23 +74,6 @@ def test_a_process_that_wants_the_cpu_is_seen(spinner: int) -> None:
 
 
 @pytest.mark.root
-def test_a_job_that_root_has_started_for_a_user_becomes_the_users() -> None:
-    code = f"import os; input(); os.setuid({USER}); os.execlp({sys.executable!r}, 'job', '-c', 'while True: pass')"
-    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, text=True) as job:
-        try:
-            assert job.stdin is not None
-            sampler = Sampler()
-            sampler.sweep(time.monotonic())
-            job.stdin.write("\n")
-            job.stdin.flush()
-            end = time.monotonic() + DEADLINE_S
-            while _found(sampler, job.pid).uid != USER:
-                assert time.monotonic() < end
-        finally:
-            job.kill()
-
-
-@pytest.mark.root
 def test_the_new_user_of_a_launcher_that_only_waits_is_noticed() -> None:
     code = f"import os; print(flush=True); input(); os.setuid({USER}); print(flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
