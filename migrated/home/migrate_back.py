@@ -150,7 +150,7 @@ async def migrate_back(
             if is_failing(home.run_dir, f"home-return-{home.pid}"):
                 raise MosixError("fault-point", "a fault point is set")
             await planned.commit()
-        await home.at("home-finished")
+            await home.at("home-finished")
     except BaseException as failure:
         await _stay_away(home, dispatcher)
         if isinstance(failure, TimeoutError):

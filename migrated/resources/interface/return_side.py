@@ -117,4 +117,5 @@ class ReturnSide:
         """The processes are about to run: close what helpers still have open of their files.  This must not fail.
 
         A process that closes such a file at once must be able to execute it, and must have released its lock.
+        The other end of a pipe or socket must see the close at once, too.
         """

@@ -138,6 +138,9 @@ class _ReturningJobserver(ReturnSide):
                     self._opened[description] = reopen_nonblocking(self._fifo, file.flags & os.O_ACCMODE)
                 process.injected[file.fd] = self._opened[description]
 
+    def let_go(self) -> None:
+        self.close()
+
     def close(self) -> None:
         """Close the shim's descriptors."""
         while self._opened:

@@ -133,10 +133,14 @@ class ReturningPipes(ReturnSide):
             self._fifos.refill()
         except OSError as error:  # it is full and cannot grow
             _log.error("relay.input_lost", extra={"pipe": "a FIFO", "why": error.strerror})
+        self._close_ends()
 
     def close(self) -> None:
         while self.feeds and not self.back.is_home:
             self.feeds.pop().close()
+        self._close_ends()
+
+    def _close_ends(self) -> None:
         while self._ends:
             os.close(self._ends.popitem()[1])
         for made in (self._recreated, self._fifos):

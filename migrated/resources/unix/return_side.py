@@ -134,11 +134,11 @@ class ReturningUnix(ReturnSide):
                 self._recreated.pass_descriptors(self._passed_fds | shared)
             except OSError as error:  # a process has been killed
                 _log.error("relay.input_lost", extra={"pipe": "a unix socket", "why": error.strerror})
+        self._join_connections()
+        self.close()
 
     def close(self) -> None:
         self._opened.close()
-        if self.back.is_home:
-            self._join_connections()
         for made in (self._recreated, *self._pairs.values()):
             if made is not None:
                 made.close()

@@ -202,6 +202,14 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
     assert "recall_failed" not in home.log()[logged:]
 
 
+def test_a_close_takes_effect_before_the_shim_has_finished(home: Node) -> None:
+    with start(home, PYTHON, "-IS", "/tmp/obstacles", "closed_at_once", user=USER) as job:
+        migrate(home, job, 2)
+        with held(home, "home-finished") as until_held:
+            assert [ask(job, ""), read_line(job)] == ["home", "True"]
+            until_held()
+
+
 @pytest.mark.parametrize(
     "state",
     [

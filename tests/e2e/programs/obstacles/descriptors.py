@@ -97,6 +97,16 @@ def closed_but_watched() -> None:
     say("at last", sorted(waiting.poll(0)), len(os.listdir("/proc/self/fd")))
 
 
+def closed_at_once() -> None:
+    """The other end of a pipe and of a socket pair reports the hang-up without delay."""
+    without_local_guest()
+    (reader, writer), (near, far), ends = os.pipe(), socket.socketpair(), select.poll()
+    ends.register(reader, 0), ends.register(near, 0)
+    need_home()
+    os.close(writer), far.close()
+    say(ends.poll(0) == [(reader, select.POLLHUP), (near.fileno(), select.POLLHUP)])
+
+
 def watched_from_the_start() -> None:
     """The set, which a child shares, is from before the move."""
     without_local_guest()
