@@ -348,13 +348,14 @@ def silent_host(lab: FaultLab) -> Iterator[None]:
 
 def test_a_job_whose_output_its_shell_continues_is_recovered(rare: FaultLab) -> None:
     """The body dies with its shim, and the FUSE proxy may still pass on the close of that file."""
-    script = 'echo head; sh -c "$0" <&3 3<&- & exec 3<&-; wait $!; echo tail $?'
+    script = 'echo head; sh -c "$0" <&3 3<&- & exec 3<&-; echo $! >&2; wait $!; echo tail $?'
     job = "echo $$ >&2; read line; echo job; read line"
     command = ["sh", "-c", f"exec 2>&1 3<&0 <&- > /tmp/continued; {script}", job]
     out = rare.home.path_of("/tmp/continued")
     for _ in range(4):
         with rare.home.popen(command, user="om", stdin=PIPE, stdout=PIPE) as shell:
-            ask(rare.home, "migrate", pid=int(read_line(shell)), to=2)
+            (pid,) = {read_line(shell), read_line(shell)}  # the job runs, and its shell no longer shares the input
+            ask(rare.home, "migrate", pid=int(pid), to=2)
             shell.stdin.write(b"\n")
             rare.home.wait_for(lambda: out.stat().st_size > len("head\n"), "its line")
             crash_guests(rare.host)
