@@ -1,4 +1,4 @@
-"""Probes for the pytest markers root, fuse, criu, lab, browser, history and needs.
+"""Probes for the pytest markers root, fuse, criu, lab, browser, history, pkeys and needs.
 
 Each probe returns None if this machine meets the requirement, or else the reason for skipping the test. Expensive
 probes are cached, and none leaves anything behind.
@@ -95,6 +95,11 @@ def missing_history() -> str | None:
     return None if asked.returncode == 0 else f"needs a clone that has commit {FIRST_RELEASE}"
 
 
+def missing_protection_keys() -> str | None:
+    """Return a skip reason unless pkey_alloc(2) works here."""
+    return None if "ospke" in Path("/proc/cpuinfo").read_text().split() else "needs a processor with protection keys"
+
+
 MARKERS = {
     "root": missing_root,
     "fuse": missing_fuse,
@@ -102,7 +107,8 @@ MARKERS = {
     "criu": missing_criu,
     "browser": missing_browser,
     "history": missing_history,
+    "pkeys": missing_protection_keys,
     "needs": missing_software,
 }
-MAY_BE_MISSING = frozenset({"browser", "history"})
+MAY_BE_MISSING = frozenset({"browser", "history", "pkeys"})
 """Requirements that setup cannot always provide. Their absence never fails a run."""

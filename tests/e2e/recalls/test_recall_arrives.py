@@ -51,7 +51,6 @@ STATES = {
     "many_descriptors": [],
     "system_v": ["moved"],
     "new_terminal": ["moved"],
-    "protection_key": [],
     "traced_child": ["moved"],
     "thread_apart": [],
     "lasting_orphan": [],
@@ -75,7 +74,8 @@ STATES = {
 }
 """The functions of `obstacles`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
-CASES += [("locked_in_vfork", "moved")]
+CASES += [("locked_in_vfork", "moved"), slow("protection_key", "placed")]
+CASES += [pytest.param("protection_key", "moved", marks=[pytest.mark.slow, pytest.mark.pkeys])]
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
 CASES += [slow("moved_system_v", "moved"), ("only_in_flight", "moved")]
