@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import statistics
 import textwrap
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from balancer.reasons import NotMoved, StartsHere
 from balancer.simulate.plot import bar_chart
 from bench.scorecard.entries import LABELS
 from omprotocol.reason import HOME_HAD_ROOM
 
 ALONE, OURS, LIMIT = "one node", "two nodes, openMosix", "one node, two cores"
 _WANTED_AWAY, _WANTED_OF_LIMIT, _LEAST_SPEEDUP = 0.35, 0.8, 0.95
-_OF_IDLE_PROCESSES = (StartsHere.NOT_LEARNED(), StartsHere.LAUNCHER(), NotMoved.WITH_CHILDREN())
+_LEAST_CAUSE_SHARE = 0.05
 _CAUSE_CHARACTERS = 130
 _HEADS = ("entry", "result", "away", "one node", "speed-up", "limit", "main cause of staying or recall")
 
@@ -83,22 +82,17 @@ def resume(path: Path, conditions: str) -> Scorecard:
 
 
 def main_cause(programs: list[dict[str, Any]]) -> str:
-    """The cause that concerns the most CPU time, among the programs in a report of `mostime --json`.
+    """The cause that kept the most CPU time at home, among the programs in a report of `mostime --json`.
 
-    The report has no CPU time for each cause, so the idle helpers of a pool would weigh as much as its workers.
-    Causes that are typical of such helpers therefore come last.  Of two equal causes, a return comes first.
+    Empty if that time is too small a share of the command's to explain its speed.
     """
-    cpu_ms: Counter[str] = Counter()
+    cpu_s: defaultdict[str, float] = defaultdict(float)
     for program in programs:
         for cause in program["causes"]:
             if cause.get("code") != HOME_HAD_ROOM:
-                share = cause["runs"] / max(program["runs"], 1)
-                cpu_ms[f"{cause['what']}: {cause['why']}"] += round(1000 * share * sum(program["cpu_s"].values()))
-
-    def rank(cause: str) -> tuple[bool, int, bool]:
-        return not cause.endswith(_OF_IDLE_PROCESSES), cpu_ms[cause], not cause.startswith("stayed")
-
-    return max(cpu_ms, key=rank, default="")
+                cpu_s[f"{cause['what']}: {cause['why']}"] += cause.get("home_cpu_s", 0.0)
+    least_s = _LEAST_CAUSE_SHARE * sum(sum(program["cpu_s"].values()) for program in programs)
+    return max((cause for cause in cpu_s if cpu_s[cause] > least_s), key=cpu_s.__getitem__, default="")
 
 
 def table(scores: Collection[Score]) -> str:

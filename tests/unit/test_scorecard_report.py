@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from balancer.reasons import StartsHere
 from bench.scorecard.report import ALONE, LIMIT, OURS, Score, Scorecard, ScoredRun, main_cause, plot, resume, table
+from omprotocol.reason import HOME_HAD_ROOM
 
 
 def score(name: str, ours: ScoredRun) -> Score:
@@ -42,15 +42,24 @@ def test_the_chart_is_sorted_and_says_what_ran() -> None:
     assert ">2.00<" not in chart  # the limit is only a tick
 
 
-def test_the_main_cause_is_that_of_the_workers() -> None:
-    def program(cpu_s: float, causes: dict[str, int]) -> dict[str, object]:
-        listed = [{"what": "stayed", "why": why, "runs": runs} for why, runs in causes.items()]
-        return {"runs": sum(causes.values()), "cpu_s": {"0": cpu_s}, "causes": listed}
+def program(cpu_s, *causes):
+    listed = [
+        {"what": "stayed", "why": why, "code": why, "runs": runs, "home_cpu_s": home_s} for why, runs, home_s in causes
+    ]
+    return {"runs": sum(one["runs"] for one in listed), "cpu_s": {"0": cpu_s}, "causes": listed}
 
-    assert (
-        main_cause([program(1, {"a device": 50}), program(30, {StartsHere.NOT_LEARNED(): 3, "a lock": 1})])
-        == "stayed: a lock"
-    )
+
+def test_the_main_cause_has_the_most_cpu_time_and_not_the_most_runs() -> None:
+    assert main_cause([program(30, ("a device", 50, 5), ("a lock", 1, 25))]) == "stayed: a lock"
+
+
+def test_the_time_of_a_cause_is_added_up_over_the_programs() -> None:
+    programs = [program(10, ("a device", 1, 6), ("a lock", 1, 4)), program(4, ("a lock", 1, 4))]
+    assert main_cause(programs) == "stayed: a lock"
+
+
+def test_neither_a_free_processor_nor_an_idle_parent_is_a_main_cause() -> None:
+    assert main_cause([program(40, (HOME_HAD_ROOM, 2, 20), ("its children", 1, 1))]) == ""
 
 
 def test_it_resumes_only_under_the_same_conditions(tmp_path: Path) -> None:
