@@ -52,13 +52,18 @@ def _remedy(cause: _Plain) -> str:
     return "" if cause.get("code") == HOME_HAD_ROOM or cause["advice"] in NO_REMEDY else cause["advice"]
 
 
+def cpu_s_at_home(cause: _Plain, row: _Plain) -> float:
+    """The measured CPU time of a cause, plus its runs' share of the time that is estimated for the program `row`."""
+    runs = sum(one["runs"] for one in row["causes"])
+    return float(cause.get("home_cpu_s", 0.0) + row["estimated_s"].get(HOME, 0.0) * cause["runs"] / runs)
+
+
 def _costs(summary: _Plain, *, has_filled_hosts: bool) -> list[_Cost]:
     """If the command `has_filled_hosts`, nothing would have let more of its runs leave."""
     costs = []
     for row in summary["programs"]:
-        runs = sum(cause["runs"] for cause in row["causes"])
         for cause in row["causes"]:
-            cpu_s = cause.get("home_cpu_s", 0.0) + row["estimated_s"].get(HOME, 0.0) * cause["runs"] / runs
+            cpu_s = cpu_s_at_home(cause, row)
             remedy = "" if has_filled_hosts and cause["what"] == "stayed" else _remedy(cause)
             is_return, why = cause["what"] != "stayed", cause["why"].rstrip(".")
             costs.append(_Cost(is_return, cpu_s, cause["runs"], row["program"], why, remedy))

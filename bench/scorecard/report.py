@@ -13,6 +13,7 @@ import msgspec
 
 from balancer.simulate.plot import bar_chart
 from bench.scorecard.entries import LABELS
+from moscmd.mostime_advice import cpu_s_at_home
 from omprotocol.reason import HOME_HAD_ROOM
 
 ALONE, OURS, LIMIT = "one node", "two nodes, openMosix", "one node, two cores"
@@ -90,7 +91,7 @@ def main_cause(programs: list[dict[str, Any]]) -> str:
     for program in programs:
         for cause in program["causes"]:
             if cause.get("code") != HOME_HAD_ROOM:
-                cpu_s[f"{cause['what']}: {cause['why']}"] += cause.get("home_cpu_s", 0.0)
+                cpu_s[f"{cause['what']}: {cause['why']}"] += cpu_s_at_home(cause, program)
     least_s = _LEAST_CAUSE_SHARE * sum(sum(program["cpu_s"].values()) for program in programs)
     return max((cause for cause in cpu_s if cpu_s[cause] > least_s), key=cpu_s.__getitem__, default="")
 

@@ -42,11 +42,11 @@ def test_the_chart_is_sorted_and_says_what_ran() -> None:
     assert ">2.00<" not in chart  # the limit is only a tick
 
 
-def program(cpu_s, *causes):
+def program(cpu_s, *causes, estimated_s=0.0):
     listed = [
         {"what": "stayed", "why": why, "code": why, "runs": runs, "home_cpu_s": home_s} for why, runs, home_s in causes
     ]
-    return {"runs": sum(one["runs"] for one in listed), "cpu_s": {"0": cpu_s}, "causes": listed}
+    return {"cpu_s": {"0": cpu_s}, "estimated_s": {"0": estimated_s}, "causes": listed}
 
 
 def test_the_main_cause_has_the_most_cpu_time_and_not_the_most_runs() -> None:
@@ -56,6 +56,11 @@ def test_the_main_cause_has_the_most_cpu_time_and_not_the_most_runs() -> None:
 def test_the_time_of_a_cause_is_added_up_over_the_programs() -> None:
     programs = [program(10, ("a device", 1, 6), ("a lock", 1, 4)), program(4, ("a lock", 1, 4))]
     assert main_cause(programs) == "stayed: a lock"
+
+
+def test_runs_that_were_too_short_to_measure_count_with_their_estimate() -> None:
+    programs = [program(20, ("too short", 200, 0), estimated_s=20), program(4, ("a lock", 1, 4))]
+    assert main_cause(programs) == "stayed: too short"
 
 
 def test_neither_a_free_processor_nor_an_idle_parent_is_a_main_cause() -> None:
