@@ -67,6 +67,8 @@ _log = logging.getLogger(__name__)
 _MEMORY = HostMemory()
 _FROZEN_FOR_MEMORY_S = scaled(120.0)
 """A guest that has not left by then runs on, since its own memory may be what the host lacks."""
+_ASK_AGAIN_S = 2.0
+"""Home drops a request for which it has no room, and may have room later."""
 
 
 class GuestSupervisor:
@@ -130,7 +132,7 @@ class GuestSupervisor:
 
     async def _leave_when_short_of_memory(self) -> None:
         """Ask for a recall before the kernel would kill a process, and keep the tree frozen until it has left."""
-        guest, short_since_s = self._guest, None
+        guest, short_since_s, ask_at_s = self._guest, None, 0.0
         if self._spec.is_local_guest or guest.home_revision < MEMORY_REVISION:
             return
         with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # it has ended
@@ -139,13 +141,16 @@ class GuestSupervisor:
                 if is_short and short_since_s is None:
                     if self._on_lease is None:
                         await until_running(guest.body)
-                    wanted, short_since_s = replace(recall_request(guest.body, Cause.MEMORY), tid=0), now()
+                    short_since_s = ask_at_s = now()
                     self._departures.hold_for_memory(True)
-                    self._link.post(wanted)
                     _log.warning("guest.memory_short", extra={"pid": self._spec.pid, "home": self._spec.home})
                 elif short_since_s is not None and (not is_short or now() > short_since_s + _FROZEN_FOR_MEMORY_S):
                     self._departures.hold_for_memory(False)
                     short_since_s = short_since_s if is_short else None
+                if is_short and now() >= ask_at_s and self._link.is_connected:
+                    ask_at_s = now() + _ASK_AGAIN_S
+                    self._report_usage(last_id=0)  # home goes by the last report, and the tree may just have grown
+                    self._link.post(replace(recall_request(guest.body, Cause.MEMORY), tid=0))
                 await asyncio.sleep(pause_s)
 
     def tick(self) -> bool:

@@ -27,7 +27,7 @@ async def retry_in_place(home: HomeState, moving: asyncio.Lock) -> None:
             if home.session is not session or not home.is_away:
                 return
         began_s = now()
-        has_room = home.description.usage.memory_bytes < free_bytes()  # both copies are on this node
+        has_room = home.description.usage.tree_bytes < free_bytes()  # both copies are on this node
         if has_room and (failure := await request_return(home)) is not None:
             _log.debug("home.still_local_guest", extra={"pid": home.pid, "why": failure.message})
         wait_s, spent_s = min(2 * wait_s, _LONGEST_WAIT_S), now() - began_s

@@ -190,7 +190,7 @@ class HomeRecalls:
         if wanted.cause is Cause.INSTRUCTION:
             return bool(self._needed_features(wanted))
         if wanted.cause is Cause.MEMORY:  # it may have left because home had none
-            return self._home.description.usage.memory_bytes < free_bytes()
+            return self._home.description.usage.tree_bytes < free_bytes()
         return not await self._home.may_stay_away(wanted)
 
     def _needed_features(self, wanted: RecallWanted) -> list[str]:

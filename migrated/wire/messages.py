@@ -314,6 +314,11 @@ class UsageReport(Message, tag="Usage"):
         """The root's resident memory, and what is swapped out of the whole tree."""
         return self.rss_bytes + self.swap_bytes
 
+    @property
+    def tree_bytes(self) -> int:
+        """The most that a return of the whole tree takes.  Pages that its processes share count for each of them."""
+        return self.memory_bytes + sum(rss_bytes for _, rss_bytes in self.members.values())
+
 
 class NextIds(Message, tag="NextIds"):
     """From home: give new children and threads the ids from `first` on."""

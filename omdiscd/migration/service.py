@@ -382,8 +382,9 @@ class Migration:
 
     async def _recall_for_memory(self, pid: int, progress: Progress) -> Mapping[str, Any]:
         """All guests of a host ask at once, and home may have room for only some of them."""
-        usage = await self.usage(pid)
-        with self._reserving(self._node.number, _OfferedJob(pid, usage.rss_bytes + usage.swap_bytes if usage else 0)):
+        usage = await self.usage(pid) or Usage(0.0, 0)
+        size_bytes = usage.rss_bytes + usage.swap_bytes + sum(rss_bytes for _, rss_bytes in usage.descendants.values())
+        with self._reserving(self._node.number, _OfferedJob(pid, size_bytes)):
             report = await self.move(pid, "home", progress)
         if self._memory is not None:
             self._memory.arrived(self._node.number, pid)

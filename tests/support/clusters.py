@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from omlab.cluster import Cluster
@@ -30,6 +31,12 @@ def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: 
             start_daemons(*cluster.nodes.values())
             wait_for_map(cluster)
         yield cluster
+
+
+def memory_limit(node: Node) -> Path:
+    """The file that limits the memory of a node, in either version of cgroups."""
+    version_1 = node.path_of("/sys/fs/cgroup/memory/memory.limit_in_bytes")
+    return version_1 if version_1.exists() else node.path_of("/sys/fs/cgroup/memory.max")
 
 
 def configure(node: Node, settings: str = "") -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from omlab.node import Node
-from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.clusters import configure, memory_limit, own_cluster, start_daemons, wait_for_map
 from tests.support.fault_lab import PYTHON
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
@@ -21,8 +21,7 @@ def home(run_label: str) -> Iterator[Node]:
     """Nothing is placed, as in the first batch of a program, so that every job begins to grow at home."""
     with own_cluster(3, f"{run_label}-growing", start_daemon=False, real_time=True) as cluster:
         for node in cluster.nodes.values():
-            version_1 = node.path_of("/sys/fs/cgroup/memory/memory.limit_in_bytes")
-            (version_1 if version_1.exists() else node.path_of("/sys/fs/cgroup/memory.max")).write_text(f"{NODE_MIB}M")
+            memory_limit(node).write_text(f"{NODE_MIB}M")
         configure(cluster.nodes[1], "[balancing]\nplace_at_exec = false\n")
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)

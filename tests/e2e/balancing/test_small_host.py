@@ -1,6 +1,7 @@
 """No job dies because its host has less memory than its home."""
 
 import contextlib
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 from omlab.node import Node
 from omlab.process import PIPE
 from omprotocol.errors import MosixError
-from tests.support.clusters import ask, configure, own_cluster, start_daemons, stay, wait_for_map
+from tests.support.clusters import ask, configure, memory_limit, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.fault_lab import PYTHON
 from tests.support.placed_lab import PATIENT
 from tests.support.recovery_lab import outlook
@@ -19,16 +20,20 @@ GROW = f"table = bytearray(b'x') * {JOB_BYTES}"
 
 
 @pytest.fixture(scope="module")
-def home(run_label: str) -> Iterator[Node]:
+def nodes(run_label: str) -> Iterator[tuple[Node, Node]]:
     with own_cluster(2, f"{run_label}-small-host", start_daemon=False, real_time=True) as cluster:
         home, host = cluster.nodes.values()
-        version_1 = host.path_of("/sys/fs/cgroup/memory/memory.limit_in_bytes")
-        (version_1 if version_1.exists() else host.path_of("/sys/fs/cgroup/memory.max")).write_text(str(HOST_BYTES))
+        memory_limit(host).write_text(str(HOST_BYTES))
         configure(home, PATIENT)
         start_daemons(home, host)
         wait_for_map(cluster)
         stay(home, host)
-        yield home
+        yield home, host
+
+
+@pytest.fixture
+def home(nodes) -> Node:
+    return nodes[0]
 
 
 @contextlib.contextmanager
@@ -53,6 +58,30 @@ def test_a_job_of_mosrun_that_grows_at_once_comes_home_and_stays(home: Node) -> 
         home.wait_for(lambda: outlook(home, process.pid)["where"] == 2, "its start on the host")
         assert process.communicate(b"\n")[0] == b"%d\n" % JOB_BYTES
     assert f"process.recalled pid={process.pid} why='its host was running out of memory'" in home.log()
+
+
+@pytest.mark.parametrize("start", ["", "os.fork() and os._exit(os.wait()[1] != 0)"], ids=["root", "child"])
+def test_a_job_that_has_just_grown_waits_until_home_has_room(nodes, start: str) -> None:
+    """Home has room for the size in the job's last periodic report, but not for its size now."""
+    home, host = nodes
+    ballast = f"table = bytearray(b'x') * {JOB_BYTES}; print(flush=True); input()"
+    script = f"import os; print(flush=True); input(); {start or 'pass'}; {GROW}; print(len(table))"
+    unlimited = memory_limit(home).read_text()
+    memory_limit(home).write_text(str(JOB_BYTES + (400 << 20)))
+    try:
+        with waiting(home, script) as job, waiting(home, ballast) as neighbour:
+            ask(home, "migrate", pid=job.pid, to=2)
+            home.wait_for(lambda: outlook(home, job.pid)["rss_bytes"], "the first report of its size")
+            job.stdin.write(b"\n")
+            job.stdin.flush()
+            host.wait_for(lambda: f"guest.memory_short pid={job.pid} " in host.log(), "the shortage on the host")
+            time.sleep(3)
+            assert outlook(home, job.pid)["where"] == 2
+            neighbour.communicate(b"\n")
+            assert neighbour.returncode == 0
+            assert job.communicate(timeout_s=30)[0] == b"%d\n" % JOB_BYTES
+    finally:
+        memory_limit(home).write_text(unlimited)
 
 
 def test_a_job_that_does_not_fit_is_refused(home: Node) -> None:
