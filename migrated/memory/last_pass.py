@@ -19,6 +19,7 @@ import msgspec
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.page_runs import Run, size_of, union, within, without
 from migrated.images.pagemap import refer_to_parent, take_lazy_pages
+from migrated.memory.layout import is_small
 from migrated.memory.pages import extents, is_plain, used_runs
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.rounds import Current, Precopy
@@ -36,7 +37,7 @@ RETURN_STALL_S: Final = scaled(10)
 PLAN_IMAGE: Final = "memory-plan.img"
 SNAPSHOT: Final = 0
 """In the stream, the PID of the pages of the parent snapshot."""
-_EARLY_BYTES: Final = 4 << 20
+_LARGE_BYTES: Final = 4 << 20
 
 
 class MemoryPlan(msgspec.Struct):
@@ -60,28 +61,30 @@ class LastPass:
         self._pids = pids
         self._precopy = precopy
         self._early: dict[int, list[Run]] = {}
+        self._unscanned: dict[int, list[Run]] = {}
         self._connect_error: Future[OSError | None] = Future()
         self._rest: Future[list[tuple[int, int, list[Run], bool]]] = Future()
         """For each Part: its name in the stream, the PID to read, the runs, and whether zeros are skipped."""
 
     def unscanned(self) -> dict[int, list[Run]]:
-        """By PID at home, the ranges that the dump need not look at, because `plan` does."""
-        return {name: areas for name, pid in self._pids.items() if (areas := self._tracked(name, pid))}
+        """By PID at home, the ranges that the dump need not look at, because `plan` does.
+
+        Without pre-copy these are the large mappings.  If the stack pointer of a thread is at the start of a page, CRIU
+        4.2 takes all pages that it finds for stack, and writes them into the images (`is_stack` in criu/mem.c).
+        """
+        for name, pid in self._pids.items():
+            self._unscanned[name] = self._tracked(name, pid) or ([] if is_small([read_facts(pid)]) else _large(pid))
+        return {name: areas for name, areas in self._unscanned.items() if areas}
 
     def start_early(self) -> None:
         """Have the large mappings of a single process without pre-copy sent during the dump.
 
-        CRIU changes only executable memory, and only temporarily.  Mappings far larger than the memory in use are
-        skipped, since walking their page tables would prolong the freeze.
+        CRIU changes only executable memory, and only temporarily.
         """
-        if len(self._pids) == 1 and not self.unscanned():
+        if len(self._pids) == 1:
             ((name, pid),) = self._pids.items()
-            areas, room = [], 2 * read_facts(pid).memory_bytes
-            for start, length in extents(one for one in read_layout(pid) if is_plain(one) and one.flags == "rw-p"):
-                if _EARLY_BYTES <= length <= room:
-                    areas.append((start, length))
-                    room -= length
-            self._early = {name: used_runs(pid, areas)}
+            if not self._tracked(name, pid):
+                self._early = {name: used_runs(pid, _large(pid))}
 
     @contextlib.asynccontextmanager
     async def sending(self, address: str, port: int, secret: str, *, may_compress: bool = False) -> AsyncIterator[None]:
@@ -155,7 +158,7 @@ class LastPass:
         # Mappings that only look like files, such as huge pages, have a different kind of pages.
         files = [one for one in mappings if one.is_file and not one.is_shared and not one.name.endswith(DELETED)]
         lazy = take_lazy_pages(str(images), name, extents(one for one in files if one.flags[1] == "w"))
-        return extents(filter(is_plain, mappings)), union(lazy, used_runs(pid, self._tracked(name, pid)))
+        return extents(filter(is_plain, mappings)), union(lazy, used_runs(pid, self._unscanned.get(name, [])))
 
     def _share(self, images: Path, pages: Mapping[int, list[Run]]) -> tuple[dict[int, list[Run]], dict[int, list[Run]]]:
         """Make the images refer to the snapshot for pages that a child shares with its parent.
@@ -179,3 +182,13 @@ class LastPass:
             yield Part(name, memory(name, self._pids[name]), runs, skips_zeros=True)
         for name, pid, runs, skips_zeros in self._rest.result():
             yield Part(name, memory(name, pid), runs, skips_zeros)
+
+
+def _large(pid: int) -> list[Run]:
+    """The large plain mappings, without those far larger than the memory in use: their walk would prolong a freeze."""
+    areas, room = [], 2 * read_facts(pid).memory_bytes
+    for start, length in extents(one for one in read_layout(pid) if is_plain(one) and one.flags == "rw-p"):
+        if _LARGE_BYTES <= length <= room:
+            areas.append((start, length))
+            room -= length
+    return areas

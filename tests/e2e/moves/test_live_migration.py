@@ -13,6 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from migrated.linux import kernel_features
+from migrated.linux.kernel_features import Feature
 from omlab.process import PIPE
 from tests.e2e.conftest import PROGRAMS, ask, start
 from tests.support.fault_lab import held
@@ -235,18 +237,39 @@ def test_a_move_checks_the_flags_of_the_frozen_process(home, holder):
     assert ask(process, "check") == "ok"
 
 
-def test_without_tracking_the_move_is_stop_and_copy(home, holder):
+@contextlib.contextmanager
+def without_tracking(home):
     switches = [home.path_of(f"/run/openmosix/features-off/{name}") for name in ("write-tracking", "soft-dirty")]
-    process = holder("random 40")
     switches[0].parent.mkdir()
     try:
         for switch in switches:
             switch.touch()
-        said = home.run(["migrate", "--stats", str(process.pid), "2"]).stdout
+        yield
     finally:
         for switch in switches:
             switch.unlink()
         switches[0].parent.rmdir()
+
+
+@pytest.mark.skipif(not kernel_features.has(Feature.PAGEMAP_SCAN), reason="needs Linux 6.7 or later")
+@pytest.mark.parametrize("arguments", [[], ["child"]], ids=["process", "tree"])
+def test_a_stack_pointer_at_the_start_of_a_page_costs_home_no_copy(home, arguments):
+    """CRIU then takes every page that it scans for a part of the stack, and writes it into the images."""
+    built = home.path_of("/tmp/aligned_stack")
+    subprocess.run(["gcc", "-O2", "-o", built, PROGRAMS / "aligned_stack.c"], check=True)
+    with start(home, "/tmp/aligned_stack", *arguments, user="om") as process:
+        with without_tracking(home):
+            assert move(home, process, 2)["rounds"] == 0
+        shim = home.run(["pgrep", "-xf", f"om-home for PID {process.pid}"]).stdout.strip()
+        peak_kb = int(home.run(["awk", "/^VmHWM/ { print $2 }", f"/proc/{shim}/status"]).stdout)
+        assert peak_kb << 10 < 128 * MB
+        assert ask(process, "") == "ok"
+
+
+def test_without_tracking_the_move_is_stop_and_copy(home, holder):
+    process = holder("random 40")
+    with without_tracking(home):
+        said = home.run(["migrate", "--stats", str(process.pid), "2"]).stdout
     assert said.splitlines()[1:] == ["stop-and-copy: its writes cannot be tracked"]
     assert ask(process, "check") == "ok"
 
