@@ -1,7 +1,8 @@
 """Rules of every test run: what is skipped and why, and that nothing is left behind.
 
 A test with a marker of `capabilities.py` is skipped when the machine cannot run it, and the run ends with the reasons.
-With OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser or the git history is missing.
+With OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser, the git history or the
+processor's protection keys are missing.
 At the end the run is searched for leaks. Each worker of pytest-xdist has its own label and searches for its own.
 """
 
