@@ -35,6 +35,7 @@ from migrated.mfs.protocol.fuse_constants import FMODE_EXEC, UNANSWERED, Notify,
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
 from migrated.mfs.protocol.fuse_structs import HEADER, OPEN_IN, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
+    ASKS_ATTRIBUTES,
     HEADER_BYTES,
     MAKES_OR_REMOVES_NAMES,
     MAX_REQUEST_BYTES,
@@ -126,7 +127,8 @@ class ProxyConnection:
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
         self._write_blocking = slowly
         self._held, self._dropper = held, dropper
-        self._drop_pages = slowly if dropper is None else dropper.tell
+        self._crossed: set[int] = set()
+        """The requests for attributes that were at home when an invalidation of pages arrived."""
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
         self._inbox = buffer(BATCH_BYTES)
@@ -475,6 +477,17 @@ class ProxyConnection:
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
             self._invalidate(message)
 
+    def _drop_pages(self, message: memoryview) -> None:
+        """The kernel ignores attributes that an invalidation has crossed, and a read then trusts the cached pages.
+
+        So those replies wait for the drop. Later ones must not, or the kernel would ignore them too.
+        """
+        if self._dropper is None:
+            self._write_blocking(message)
+            return
+        self._dropper.tell(message)
+        self._crossed.update(unique for unique, opcode in self._pending.items() if opcode in ASKS_ATTRIBUTES)
+
     def _store(self, message: bytes | memoryview) -> None:
         with contextlib.suppress(OSError):  # the kernel has forgotten the inode
             os.write(self._fuse_fd, message)
@@ -507,6 +520,8 @@ class ProxyConnection:
             return
         self.replies += 1
         opcode, thread = self._pending.pop(unique), self._executing.pop(unique, 0)
+        follows_drop = opcode in MAKES_OR_REMOVES_NAMES or unique in self._crossed
+        self._crossed.discard(unique)
         if opcode == Opcode.READ and self._cached is not None:
             message = self._cached.complete(unique, _REPLY.unpack_from(message)[1], message)
         if self._mode.takes_reply(unique, message, self._received_at):
@@ -517,7 +532,7 @@ class ProxyConnection:
         write: Callable[[memoryview], None] = self._write
         if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
             self._dropping_pages, write = False, self._write_blocking
-        elif opcode in MAKES_OR_REMOVES_NAMES and self._dropper is not None and self._dropper.is_busy:
+        elif follows_drop and self._dropper is not None and self._dropper.is_busy:
             write = self._dropper.tell
         if self._gate is None or not self._gate.holds_reply(opcode, message, write, self._received_at):
             write(message)

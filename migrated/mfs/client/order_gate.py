@@ -18,16 +18,15 @@ from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN, REPLY_HEADER
-from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, MAKES_OR_REMOVES_NAMES, REPLY_HEADER_BYTES
+from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES, REPLY_HEADER_BYTES
 from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.sync_points import SyncPoints, SyncScope
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _PATIENCE_S: Final = scaled(10.0)
-_ATTRIBUTES: Final = frozenset({Opcode.GETATTR, Opcode.STATX})
 _LOCKS: Final = frozenset({Opcode.SETLK, Opcode.SETLKW})
-GATED: Final = frozenset({*_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, Opcode.FLUSH})
+GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, Opcode.FLUSH})
 """The opcodes of the requests that `holds_request` must see."""
 
 
@@ -57,7 +56,7 @@ class OrderGate:
 
     def holds_request(self, opcode: int, node_id: int, request: memoryview, now: float, closes: LocalClose) -> bool:
         """Whether the request is kept for `passed`."""
-        if opcode in _ATTRIBUTES:
+        if opcode in ASKS_ATTRIBUTES:
             return node_id in self.names and self._holds_for_names(node_id, request, now)
         if self._points is None or (opcode == Opcode.FLUSH and not closes.may_be_locked(request)):
             return False

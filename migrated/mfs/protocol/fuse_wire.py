@@ -59,6 +59,7 @@ _READ_ONLY: Final = frozenset(
     }
 )  # fmt: skip
 """Requests that modify nothing at home. OPEN is handled separately, since it can truncate."""
+ASKS_ATTRIBUTES: Final = frozenset({Opcode.GETATTR, Opcode.STATX})
 MAKES_OR_REMOVES_NAMES: Final = {
     Opcode.UNLINK: (0, 1),
     Opcode.RMDIR: (0, 1),

@@ -40,6 +40,7 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
 )
 from migrated.mfs.protocol.fuse_wire import (
+    ASKS_ATTRIBUTES,
     HEADER_BYTES,
     MAKES_OR_REMOVES_NAMES,
     NO_ANSWER,
@@ -96,8 +97,7 @@ _REVEALING_NOTHING: Final = _USERLESS | {Opcode.FLUSH}
 """Requests whose replies reveal nothing about changes at home."""
 _NOT_ORDERED: Final = _REVEALING_NOTHING | {Opcode.WRITE, Opcode.INIT}
 """The reply to any other request comes after the invalidations for all changes so far (see docs/dev/order.md)."""
-_ASKING_ATTRIBUTES: Final = frozenset({Opcode.GETATTR, Opcode.STATX})
-_TELLING_ATTRIBUTES: Final = _ASKING_ATTRIBUTES | {Opcode.SETATTR}
+_TELLING_ATTRIBUTES: Final = ASKS_ATTRIBUTES | {Opcode.SETATTR}
 
 _OPERATIONS: Final[dict[int, FuseOperation]] = {
     **ops_names.OPERATIONS,
@@ -194,7 +194,7 @@ class ServedConnection:
             opcode = header.opcode
         changes = opcode == Opcode.WRITE or (header.uid != REPLAY_UID and changes_something(opcode, body))
         is_ordered = compilers is None and opcode not in _NOT_ORDERED and header.uid != REPLAY_UID
-        if watch is not None and is_ordered and opcode not in _ASKING_ATTRIBUTES:
+        if watch is not None and is_ordered and opcode not in ASKS_ATTRIBUTES:
             watch.poll()  # or earlier events would be taken for the request's own, or for newer than its reply
         if changes and self.before_change is not None:
             self.before_change()

@@ -46,13 +46,15 @@ _NEVER_PLACED = ("Value", "TCP socket")
 
 
 class Game(NamedTuple):
+    """Each of `delays` is a round.  A round with two delays at once is written "a + b"."""
+
     channel: str
     pair: str
     file_system: str
     delays: tuple[str, ...] = tuple(DELAYS)
 
     def __str__(self) -> str:
-        delays = () if self.delays == tuple(DELAYS) else self.delays
+        delays = () if self.delays == tuple(DELAYS) else dict.fromkeys(self.delays)
         return ", ".join([self.channel, self.pair, self.file_system, *delays])
 
 
@@ -102,7 +104,9 @@ def _play(cluster: Cluster, game: Game, wrong: list[tuple[str, str, str]]) -> Ou
         for seed, name in enumerate([None, *game.delays]):
             if pids != (pids := order("start")):
                 _move(home, pids, places)
-            with contextlib.nullcontext() if name is None else DELAYS[name](home, hosts):
+            with contextlib.ExitStack() as delays:
+                for one in name.split(" + ") if name else ():
+                    delays.enter_context(DELAYS[one](home, hosts))
                 found = order(f"play {seed}")
             wrong += [(look, name or "no delay", seen) for look, seen in found]
         players = [] if game.channel == "exit" else zip(pids, places, strict=True)
