@@ -113,16 +113,16 @@ def queued() -> None:
 def group() -> None:
     got: list[int] = []
     signal.signal(signal.SIGUSR1, lambda number, _: got.append(number))
-    with open("told", "w") as told:
-        told.write("")
 
     def tells() -> None:
+        open("told", "w").close()
         for number in range(1, 1000):
             eventually(lambda number=number: len(got) >= number, "the signal", 600)
             with open("told", "a") as told:
                 told.write(f"{number}\n")
 
     sibling = child_that(tells)
+    eventually(lambda: os.path.exists("told"), "the sibling")  # Python drops a signal that comes before fork returns
 
     def mover() -> None:
         for turn in turns():
