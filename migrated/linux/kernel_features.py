@@ -25,6 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from migrated.core.rseq_area import ORIGINAL_BYTES
 from migrated.linux import userfaultfd
 from migrated.linux.libc import libc
 from migrated.linux.procfs import fdinfo_field
@@ -62,7 +63,7 @@ class Feature(enum.Enum):
     EXTENSIBLE_RSEQ = "extensible-rseq"
     """6.3: the area for restartable sequences may have more than 32 bytes.
 
-    Without it, a guest with a larger area is refused.  glibc 2.41 registers such an area on Linux 7.3.
+    Without it, a guest with a larger area is refused.  glibc 2.41 registers one where the kernel has RSEQ_FLAGS.
     """
     EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
     """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore.
@@ -105,6 +106,11 @@ class Feature(enum.Enum):
 
     It matters only for a guest whose home runs release 0.1.0, and which therefore cannot be recalled.  Without it,
     passing a descriptor to a process at home ends the connection instead of failing with EPERM.
+    """
+    RSEQ_FLAGS = "rseq-flags"
+    """7.0: the area for restartable sequences has 33 bytes, and the kernel sets its flags when it is registered.
+
+    Without it, the flags that such a kernel has set are cleared.  They would cause SIGSEGV in a critical section.
     """
     OPEN_PERMISSION = "open-permission"
     """CONFIG_FANOTIFY_ACCESS_PERMISSIONS: the open of a file can be delayed.
@@ -255,6 +261,7 @@ def _socket_passrights() -> bool:
 
 _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.EXTENSIBLE_RSEQ: lambda: bool(libc.getauxval(_AT_RSEQ_FEATURE_SIZE)),
+    Feature.RSEQ_FLAGS: lambda: bool(libc.getauxval(_AT_RSEQ_FEATURE_SIZE) > ORIGINAL_BYTES),
     Feature.EVENTFD_SEMAPHORE_INFO: _eventfd_semaphore_info,
     Feature.DROPPABLE_MAPPINGS: _droppable_mappings,
     Feature.PAGEMAP_SCAN: _pagemap_scan,

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Self
 
-from migrated.core.page_runs import Run, union
+from migrated.core.page_runs import Run, size_of, split, union, within
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.libc import libc
 from migrated.ptrace.protected_pages import TracingThread, WriteMemory
@@ -36,6 +36,8 @@ class ProcessMemory:
 
     If the kernel refuses a protected page (ptrace/protected_pages.py), `defer` gets the write, or `tracer` makes the
     access.  Without either, it fails as for an unmapped page.
+
+    `spared`: ranges that `write` leaves as they are.
     """
 
     def __init__(
@@ -46,10 +48,11 @@ class ProcessMemory:
         may_exec: bool = False,
         tracer: TracingThread | None = None,
         defer: WriteMemory | None = None,
+        spared: Sequence[Run] = (),
     ) -> None:
         self._pid = pid
         self._keeps_sharing, self._may_exec = keeps_sharing, may_exec
-        self._tracer, self._defer = tracer, defer
+        self._tracer, self._defer, self._spared = tracer, defer, spared
         self._fd = os.open(f"/proc/{pid}/mem", os.O_RDWR | os.O_CLOEXEC)
 
     def __enter__(self) -> Self:
@@ -69,6 +72,17 @@ class ProcessMemory:
 
     def write(self, runs: Sequence[Run], data: memoryview) -> None:
         """Write `data` to the runs.  It must be a writable buffer, because ctypes takes its address."""
+        if not (self._spared and within(runs, self._spared)):
+            self._write(runs, data)
+            return
+        pieces = (piece for run in runs for piece in split(*run, self._spared))
+        for is_spared, group in itertools.groupby(pieces, key=lambda piece: piece[2]):
+            some = [(address, length) for address, length, _ in group]
+            if not is_spared:
+                self._write(some, data[: size_of(some)])
+            data = data[size_of(some) :]
+
+    def _write(self, runs: Sequence[Run], data: memoryview) -> None:
         refused = self._copy(runs, data, None if self._may_exec else libc.process_vm_writev, os.pwritev)
         if self._defer is not None:
             for address, part in refused:

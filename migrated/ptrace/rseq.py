@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-_RSEQ_CS_OFFSET = 8
+from migrated.core.rseq_area import CRITICAL_SECTION_OFFSET
 
 
 def address_to_resume(read: Callable[[int, int], bytes], area: int, rip: int) -> int:
@@ -20,7 +20,7 @@ def address_to_resume(read: Callable[[int, int], bytes], area: int, rip: int) ->
     if not area:
         return rip
     try:
-        (section,) = struct.unpack("Q", read(area + _RSEQ_CS_OFFSET, 8))
+        (section,) = struct.unpack("Q", read(area + CRITICAL_SECTION_OFFSET, 8))
         if not section:
             return rip
         _, _, start, length, abort = struct.unpack("IIQQQ", read(section, 32))

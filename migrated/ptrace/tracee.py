@@ -23,6 +23,7 @@ from typing import Protocol, TypeVar
 
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
+from migrated.core.rseq_area import FLAGS_OFFSET, NO_FLAGS, ORIGINAL_BYTES
 from migrated.core.syscall_rules import PASS_MARK
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from migrated.images.processes import signal_number
@@ -592,6 +593,8 @@ class Tracee:
 
     def register_rseq(self, rseq: Rseq) -> None:
         """Register an rseq area for the thread; the inverse of `unregister_rseq`."""
+        if rseq.size > ORIGINAL_BYTES:  # see Feature.RSEQ_FLAGS
+            self.write(rseq.address + FLAGS_OFFSET, NO_FLAGS)
         if rseq.address:
             self.call(Call.RSEQ, rseq.address, rseq.size, 0, rseq.signature)
 
