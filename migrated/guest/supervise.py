@@ -37,8 +37,10 @@ from migrated.jail.messages import (
 from migrated.jail.signal_delivery import pass_signal
 from migrated.linux.clock import now
 from migrated.memory.free_memory import HostMemory
+from migrated.memory.sharing import return_bytes
 from migrated.probe.status import ProcessVanished
 from migrated.probe.thread_activity import until_idle
+from migrated.probe.tree_memory import in_place_bytes
 from migrated.resources.interface.guest_side import GuestSide
 from migrated.wire.memory_messages import InspectMemory, StartRounds
 from migrated.wire.messages import (
@@ -68,7 +70,7 @@ _MEMORY = HostMemory()
 _FROZEN_FOR_MEMORY_S = scaled(120.0)
 """A guest that has not left by then runs on, since its own memory may be what the host lacks."""
 _ASK_AGAIN_S = 2.0
-"""Home drops a request for which it has no room, and may have room later."""
+"""Home refuses a request for which it has no room, and may have room later."""
 
 
 class GuestSupervisor:
@@ -86,6 +88,8 @@ class GuestSupervisor:
         self.cpu_s: float | None = None
         """The CPU time of the root and its children here, once it has ended."""
         self._orphaned = self._was_killed = False
+        self._return_bytes = 0
+        """What a return takes, as measured for the last request of this shortage of memory."""
         self._leaving: asyncio.Task[None] | None = None
         self._reporting: asyncio.Task[None] | None = None
         self._sleep_watch: asyncio.Task[None] | None = None
@@ -147,7 +151,10 @@ class GuestSupervisor:
                 elif short_since_s is not None and (not is_short or now() > short_since_s + _FROZEN_FOR_MEMORY_S):
                     self._departures.hold_for_memory(False)
                     short_since_s = short_since_s if is_short else None
+                    self._return_bytes = self._return_bytes if is_short else 0
                 if is_short and now() >= ask_at_s and self._link.is_connected:
+                    measure = in_place_bytes if self._on_lease is None else return_bytes  # if placed, no local guest
+                    self._return_bytes = await asyncio.to_thread(measure, guest.jail.pids())
                     ask_at_s = now() + _ASK_AGAIN_S
                     self._report_usage(last_id=0)  # home goes by the last report, and the tree may just have grown
                     self._link.post(replace(recall_request(guest.body, Cause.MEMORY), tid=0))
@@ -175,7 +182,8 @@ class GuestSupervisor:
     def _report_usage(self, last_id: int) -> None:
         usage = usage_of(self._guest.body, self._guest.descendants.with_new_children())
         others = ids_of(self._guest.jail.pids()) - {self._spec.pid, *usage.members}
-        self._link.post(replace(usage, threads=sorted(others), last_id=last_id))
+        tree_bytes = self._return_bytes or usage.tree_bytes
+        self._link.post(replace(usage, threads=sorted(others), last_id=last_id, tree_bytes=tree_bytes))
 
     async def _leave(self) -> None:
         await self._link.delivered()

@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_threads
-from migrated.probe.status import ProcessVanished, children_or_empty, read_schedstat, stat_fields, swapped_bytes
+from migrated.probe.status import ProcessVanished, children_or_empty, read_schedstat, stat_fields
+from migrated.probe.tree_memory import estimated_bytes, living_facts
 from migrated.wire.messages import UsageReport
 
 _CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
@@ -25,10 +26,17 @@ def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
     `members`: for each descendant, its PID in the jail -> its PID on this machine.
     """
     cpu_s, rss_bytes = _use(pid)
+    tree = living_facts([pid, *members.values()])
     uses = {inner: _use(outer) for inner, outer in members.items()}
     run_delay_s = sum(map(_run_delay_s, [pid, *members.values()][:_THREADS_MAX]))
-    swap_bytes = sum(map(swapped_bytes, [pid, *members.values()][:_THREADS_MAX]))
-    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=run_delay_s, members=uses, swap_bytes=swap_bytes)
+    return UsageReport(
+        cpu_s=cpu_s,
+        rss_bytes=rss_bytes,
+        run_delay_s=run_delay_s,
+        members=uses,
+        swap_bytes=sum(one.swap_bytes for one in tree),
+        tree_bytes=estimated_bytes(tree),
+    )
 
 
 def ids_of(pids: Iterable[int]) -> set[int]:

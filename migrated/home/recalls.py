@@ -95,6 +95,7 @@ class HomeRecalls:
         self._home = home
         self._moving = moving
         self._failed_at = -_CALL_PAUSE_S
+        self._quiet_until = 0.0
         self._receiving = RecallWanted(Cause.SYSTEM_CALL, home.pid, name="receive a descriptor from a process at home")
         self.is_under_way = False
         self.last_wanted: RecallWanted | None = None
@@ -189,9 +190,17 @@ class HomeRecalls:
             return False
         if wanted.cause is Cause.INSTRUCTION:
             return bool(self._needed_features(wanted))
-        if wanted.cause is Cause.MEMORY:  # it may have left because home had none
-            return self._home.description.usage.tree_bytes < free_bytes()
+        if wanted.cause is Cause.MEMORY:
+            return self._has_room(wanted)
         return not await self._home.may_stay_away(wanted)
+
+    def _has_room(self, wanted: RecallWanted) -> bool:
+        """The tree may have left because home had none.  Its host keeps asking, so not every refusal is logged."""
+        need, free = self._home.description.usage.tree_bytes, free_bytes()
+        if need >= free and now() >= self._quiet_until:
+            self._quiet_until = now() + _LONGEST_PAUSE_S
+            _log_failure(wanted, f"it needs {need >> 20} MB, and its home has {free >> 20} MB free")
+        return need < free
 
     def _needed_features(self, wanted: RecallWanted) -> list[str]:
         """For a missing instruction: what the next node must have.  Empty if no processor will do."""
@@ -253,9 +262,7 @@ class HomeRecalls:
         """The recall has not arrived in time, or still has not.  Returns the `error` of its rule."""
         home, error, why = self._home, RULES[wanted.cause].error, _text_of(wanted)
         if wanted not in home.failed_recalls:
-            outcome = _OUTCOMES.get(error) or f"the call fails: {os.strerror(error)}"
-            facts = {"pid": wanted.pid, "cause": why, "why": obstacle, "outcome": outcome}
-            _log.warning("home.recall_failed", extra=facts)
+            _log_failure(wanted, obstacle)
         home.recall_failed(wanted)
         if error == ENDS_JOB:
             problem = f"It has to come home because {why}, and cannot: {obstacle.rstrip('.')}."
@@ -311,6 +318,13 @@ class HomeRecalls:
 
 def _text_of(wanted: RecallWanted) -> str:
     return RULES[wanted.cause].text.format(name=wanted.name[:_NAME_CHARACTERS])
+
+
+def _log_failure(wanted: RecallWanted, obstacle: str) -> None:
+    error = RULES[wanted.cause].error
+    outcome = _OUTCOMES.get(error) or f"the call fails: {os.strerror(error)}"
+    facts = {"pid": wanted.pid, "cause": _text_of(wanted), "why": obstacle, "outcome": outcome}
+    _log.warning("home.recall_failed", extra=facts)
 
 
 async def _ask_daemon(

@@ -20,6 +20,7 @@ from migrated.home.state import HomeSpec, HomeState
 from migrated.linux.credentials import account_name
 from migrated.memory.layout import can_be_streamed, is_small
 from migrated.probe.status import ProcessStatus, ProcessVanished, children, descendants, read_facts
+from migrated.probe.tree_memory import used_bytes
 from migrated.ptrace.guard_regions import read_guards
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello, Refuse
@@ -64,7 +65,7 @@ def reserve(
             pid=facts.pid,
             uid=facts.uid,
             command=facts.comm,
-            rss_bytes=facts.memory_bytes,
+            rss_bytes=max(facts.memory_bytes, 0 if pages_from else used_bytes(facts.pid)),
             hints=hints,
             streamed=streamed,
             may_precopy=may_precopy,

@@ -12,9 +12,11 @@ from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.inplace.shared_descriptions import first_holders, mark_unshared
 from migrated.inplace.status_flags import merged_flags
+from migrated.memory.node_memory import free_bytes
 from migrated.probe.fds import read_descriptors
 from migrated.probe.tree import Survey
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from omprotocol.errors import MosixError
 
 
 def forked_on_host(home: HomeState, back: Return) -> list[int]:
@@ -26,6 +28,14 @@ def forked_on_host(home: HomeState, back: Return) -> list[int]:
     return [pid for pid in living if pid not in home.deputies] + [
         pid for pid in zombies if pid not in home.originals.descendants.pids
     ]
+
+
+def check_room(home: HomeState, back: Return) -> None:
+    """Raise MosixError if a tree that takes more memory in place than it does now, or takes it twice, does not fit."""
+    forked = back.states[0].forked
+    if (forked.would_multiply or back.source.is_local) and forked.in_place_bytes > (free := free_bytes()):
+        sizes = f"it needs {forked.in_place_bytes >> 20} MB, and its home has {free >> 20} MB free"
+        raise MosixError("no-memory", f"Process {home.pid} goes on where it is: {sizes}.")
 
 
 def plan_restore(home: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren) -> TreeRestore:

@@ -235,6 +235,7 @@ class HomeShim:
             cpu_s=home.description.usage.cpu_s,
             rss_bytes=home.description.usage.rss_bytes,
             swap_bytes=home.description.usage.swap_bytes,
+            tree_bytes=home.description.usage.tree_bytes,
             run_delay_s=home.description.usage.run_delay_s,
             member_uses=home.description.usage.members,
             shim_pid=os.getpid(),

@@ -18,8 +18,10 @@ from migrated.core.page_runs import Run, largest, size_of, union, within, withou
 from migrated.core.reasons.staying import Why
 from migrated.memory.node_memory import free_bytes
 from migrated.memory.pages import common_runs, extents, is_plain, own_runs
+from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import read_layout, read_memory_totals, read_status
 from migrated.probe.status import ProcessVanished, children, parent_of
+from migrated.probe.tree_memory import in_place_bytes
 from omprotocol.reason import NO_REASON, Reason
 
 _TOLERATED_BYTES: Final = 64 << 20
@@ -91,6 +93,15 @@ def multiplying_reason(pids: Collection[int]) -> Reason:
             pids = living
         else:
             return Why.FORKED_MEMORY(copies_mib=added_bytes >> 20) if added_bytes else NO_REASON
+
+
+def return_bytes(pids: Collection[int]) -> int:
+    """What a tree takes at home: in place, or as a local guest if that saves much.  Walks its page tables."""
+    kept_bytes = 0
+    with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # one has ended
+        if read_forked_memory(living := [pid for pid in pids if _anonymous_bytes(pid)]).would_multiply:
+            kept_bytes = _kept_bytes(living)
+    return max(0, in_place_bytes(pids) - kept_bytes)
 
 
 def _excess_bytes(pids: Collection[int]) -> int:

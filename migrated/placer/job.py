@@ -220,8 +220,8 @@ class JobAtHome:
             uid=home.record.uid,
             command=home.tree.facts.comm,
             cpu_s=home.description.usage.cpu_s + sum(cpu_s for cpu_s, _ in home.description.usage.members.values()),
-            rss_bytes=home.description.usage.rss_bytes
-            + sum(rss_bytes for _, rss_bytes in home.description.usage.members.values()),
+            rss_bytes=max(0, home.description.usage.tree_bytes - home.description.usage.swap_bytes),
+            tree_bytes=home.description.usage.tree_bytes,
             swap_bytes=home.description.usage.swap_bytes,
             run_delay_s=home.description.usage.run_delay_s,
             shim_pid=os.getpid(),

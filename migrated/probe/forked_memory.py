@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from migrated.probe.maps import read_memory_totals
+from migrated.probe.tree_memory import in_place_bytes
 
 _TOLERATED_BYTES: Final = 32 << 20
 _TOLERATED_SHARE: Final = 0.25
@@ -18,10 +19,14 @@ _UNSHARED_SHARE: Final = 0.98
 
 
 class ForkedMemory(msgspec.Struct, frozen=True):
-    """Anonymous memory of a tree: what it takes now, and what it would take without sharing."""
+    """Anonymous memory of a tree: what it takes now, and what it would take without sharing.
+
+    `in_place_bytes`: the latter with its shared memory, and with what is swapped out.
+    """
 
     used_bytes: int = 0
     unshared_bytes: int = 0
+    in_place_bytes: int = 0
 
     @property
     def would_multiply(self) -> bool:
@@ -35,7 +40,7 @@ def read_forked_memory(pids: Collection[int]) -> ForkedMemory:
         return ForkedMemory()
     totals = [read_memory_totals(pid) for pid in pids]
     used, unshared = (sum(one.get(name, 0) for one in totals) for name in ("Pss_Anon", "Anonymous"))
-    return ForkedMemory(used, unshared)
+    return ForkedMemory(used, unshared, in_place_bytes(pids))
 
 
 def shares_pages(pid: int) -> bool:

@@ -87,11 +87,17 @@ class ProcessStatus(msgspec.Struct, frozen=True):
     cpu_ticks: int
     kernel_thread: bool
     swap_bytes: int = 0
+    file_bytes: int = 0
 
     @property
     def memory_bytes(self) -> int:
         """What a move has to copy, and its target to hold: the resident memory, and what is swapped out."""
         return self.rss_bytes + self.swap_bytes
+
+    @property
+    def private_bytes(self) -> int:
+        """`memory_bytes` without shared memory and files.  It may share these pages with relatives since a fork."""
+        return self.memory_bytes - self.shared_bytes - self.file_bytes
 
     @property
     def uid(self) -> int:
@@ -182,6 +188,7 @@ def read_facts(pid: int) -> ProcessStatus:
         cpu_ticks=int(fields[11]) + int(fields[12]),
         kernel_thread="VmSize" not in status and fields[0] not in "ZX",
         swap_bytes=_kilobytes(status.get("VmSwap", "0 kB")),
+        file_bytes=_kilobytes(status.get("RssFile", "0 kB")),
     )
 
 

@@ -297,7 +297,8 @@ class UsageReport(Message, tag="Usage"):
 
     `members`: the CPU seconds and resident bytes of each descendant, by PID.  `threads`: the ids of the tree's other
     threads, and of the descendants that `members` lacks.  `last_id`: the newest id in the jail; 0 from a host that does
-    not know NextIds.
+    not know NextIds.  `tree_bytes`: the memory that a return of the whole tree takes; an estimate, unless the host is
+    short of memory.
     """
 
     is_effect = False
@@ -308,16 +309,12 @@ class UsageReport(Message, tag="Usage"):
     threads: list[int] = []
     last_id: int = 0
     swap_bytes: int = 0
+    tree_bytes: int = 0
 
     @property
     def memory_bytes(self) -> int:
         """The root's resident memory, and what is swapped out of the whole tree."""
         return self.rss_bytes + self.swap_bytes
-
-    @property
-    def tree_bytes(self) -> int:
-        """The most that a return of the whole tree takes.  Pages that its processes share count for each of them."""
-        return self.memory_bytes + sum(rss_bytes for _, rss_bytes in self.members.values())
 
 
 class NextIds(Message, tag="NextIds"):

@@ -164,6 +164,7 @@ class ShimStatus(msgspec.Struct):
     `kept_for_s`: see HomeLease; None from a shim of an earlier release.  `outlook`: if its host were lost.
     `locks`: None unless it shares semaphores with processes at home.  `failed_recall`: the sentence about a recall
     for which it waits.  `serving_s`: from a placer, a clock of the CPU time that it spends on each of its jobs.
+    `tree_bytes`: as in UsageReport.
     """
 
     state: str
@@ -188,6 +189,7 @@ class ShimStatus(msgspec.Struct):
     failed_recall: str = ""
     swap_bytes: int = 0
     serving_s: float | None = None
+    tree_bytes: int = 0
 
 
 class NoResult(msgspec.Struct, frozen=True):

@@ -15,9 +15,10 @@ from typing import Any, Final
 import msgspec
 
 from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.tree_memory import used_bytes
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.nodes import ASKED_AT_ONCE
-from omdiscd.balancing.sampling.sampler import cpu_used_s, resident_bytes
+from omdiscd.balancing.sampling.sampler import cpu_used_s
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -78,5 +79,5 @@ def _uses(jobs: Mapping[int, int]) -> list[_Use]:
         with contextlib.suppress(ProcessVanished):
             tree = [pid, *descendants(pid)]  # parents first, so a child that is reaped meanwhile never counts twice
             cpu_s = sum(cpu_used_s(one, with_children=True) for one in tree)
-            uses.append((home_pid, round(cpu_s, 2), int(sum(map(resident_bytes, tree)))))
+            uses.append((home_pid, round(cpu_s, 2), used_bytes(pid)))
     return uses

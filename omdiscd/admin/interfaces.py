@@ -80,6 +80,8 @@ class Usage:
     """What its host has swapped out of its tree."""
     serving_s: float | None = None
     """For a placed process: a clock of its share of its placer's CPU time."""
+    tree_bytes: int = 0
+    """The memory that a return of its tree takes; 0 if its shim does not say."""
 
     @property
     def has_slow_queue(self) -> bool:

@@ -105,7 +105,7 @@ class AwayWatch:
                 usage.run_delay_s,
                 serving_s=serving_s or 0.0,
                 has_children=not usage.descendants.keys() <= set(entry.members),
-                rss_bytes=usage.rss_bytes + usage.swap_bytes + sum(size for _, size in usage.descendants.values()),
+                rss_bytes=usage.tree_bytes or usage.rss_bytes + usage.swap_bytes,
                 locks=_lock_sample(usage.locks) if serving_s is not None else None,
                 descendants=frozenset(usage.descendants),
                 is_placed=entry.is_placed,

@@ -15,6 +15,7 @@ from balancer.allowance import NO_USAGE, UNLIMITED, ExcessWatch, GuestUsage, tot
 from balancer.owner import OwnerWatch
 from balancer.processes import ProcessTable
 from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.tree_memory import used_bytes
 from omdiscd.admin.evacuation import MOVES_AT_ONCE
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
@@ -31,6 +32,8 @@ POLL_S = 1.0
 RETRY_S = 30.0
 """The delay before another attempt to send away a guest that could not leave."""
 SEAT_POLL_S = 2.0
+_MEASURING_SHARE = 0.02
+"""The part of its time that the daemon may spend on measuring the guests' memory."""
 
 
 class Lending:
@@ -47,6 +50,7 @@ class Lending:
         self.allowance = form.allowance
         self._excess = ExcessWatch(form.allowance)
         self._excessive: list[int] = []
+        self._used_bytes: dict[int, int] = {}
 
     @property
     def is_owner_active(self) -> bool:
@@ -77,9 +81,12 @@ class Lending:
         """What the guests take, if that is limited.  Call it at each tick."""
         if self.allowance == UNLIMITED:
             return NO_USAGE
-        guests = {pid: _usage_of(pid, processes) for pid in self._guests()}
+        guests = {pid: GuestUsage(_demand_of(pid, processes), self._memory_of(pid)) for pid in self._guests()}
         self._excessive = self._excess.leaving(guests, now)
         return total_of(guests)
+
+    def _memory_of(self, guest: int) -> float:
+        return self._used_bytes[guest] if guest in self._used_bytes else resident_bytes(guest)
 
     async def run(self) -> None:
         """Lower the guests' priority or send them home, until cancelled."""
@@ -87,8 +94,17 @@ class Lending:
         async with asyncio.TaskGroup() as tasks:
             if self.is_on:
                 tasks.create_task(self._watch_seat(), name="keyboard")
+            if self.allowance != UNLIMITED:
+                tasks.create_task(self._watch_memory(), name="memory of guests")
             if self.is_on or self.allowance != UNLIMITED:
                 await self._watch_guests()
+
+    async def _watch_memory(self) -> None:
+        while True:
+            guests, began = self._guests(), time.monotonic()
+            self._used_bytes = dict(zip(guests, await asyncio.to_thread(list, map(used_bytes, guests)), strict=True))
+            await asyncio.sleep(min((time.monotonic() - began) / _MEASURING_SHARE, RETRY_S))
+            await next_beat(POLL_S)
 
     async def _watch_seat(self) -> None:
         is_known = True
@@ -143,10 +159,9 @@ class Lending:
         }
 
 
-def _usage_of(guest: int, processes: ProcessTable) -> GuestUsage:
+def _demand_of(guest: int, processes: ProcessTable) -> float:
     try:
         tree = [guest, *descendants(guest)]
     except ProcessVanished:
-        return NO_USAGE
-    busy = (processes.tracked[pid] for pid in tree if pid in processes.tracked)
-    return GuestUsage(sum(one.demand for one in busy), sum(map(resident_bytes, tree)))
+        return 0.0
+    return sum(processes.tracked[pid].demand for pid in tree if pid in processes.tracked)

@@ -18,10 +18,9 @@ from typing import Any, Final
 from balancer.node import BalancerCore
 from balancer.starts.memory_needs import UNKNOWN_BYTES
 from migrated.memory.free_memory import reserve_bytes
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.tree_memory import used_bytes
 from omdiscd.admin.verbs import whole
 from omdiscd.balancing.capacity import Capacity
-from omdiscd.balancing.sampling.sampler import resident_bytes
 from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
@@ -110,10 +109,11 @@ class Reservations:
         """The answer leaves out the home's own reservation, which the gossip cannot."""
         account, need_bytes = self._core.memory, whole(args, "bytes")
         jobs = [guest.pid for guest in self._migration.guests() if guest.is_placed and guest.home == peer.node]
+        used = await asyncio.to_thread(sum, map(used_bytes, jobs)) if jobs else 0
         self._measure()
         account.release(peer.node)
         free_bytes = self._core.offer().mem_free
-        unused_bytes = min(need_bytes - sum(map(_tree_bytes, jobs)), free_bytes)
+        unused_bytes = min(need_bytes - used, free_bytes)
         account.reserve(peer.node, max(0.0, unused_bytes), time.monotonic() + _VALID_S)
         return {"free_bytes": int(free_bytes)}
 
@@ -123,10 +123,3 @@ class Reservations:
         account.total, account.used = self._capacity.memory()
         account.spare_for_guests = self._capacity.spare_for_guests()
         account.expire(now)
-
-
-def _tree_bytes(pid: int) -> float:
-    try:
-        return sum(map(resident_bytes, (pid, *descendants(pid))))
-    except ProcessVanished:
-        return 0.0

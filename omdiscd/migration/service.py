@@ -271,7 +271,7 @@ class Migration:
         others = status.member_uses if root == pid else {}
         state = status.waiting, status.kept_for_s, status.outlook
         more = status.failed_recall, status.swap_bytes, status.serving_s
-        usage = Usage(*used, *state, bool(others), status.locks, others, *more)
+        usage = Usage(*used, *state, bool(others), status.locks, others, *more, tree_bytes=status.tree_bytes)
         self.on_usage(pid, usage)
         return usage
 
@@ -383,8 +383,7 @@ class Migration:
     async def _recall_for_memory(self, pid: int, progress: Progress) -> Mapping[str, Any]:
         """All guests of a host ask at once, and home may have room for only some of them."""
         usage = await self.usage(pid) or Usage(0.0, 0)
-        size_bytes = usage.rss_bytes + usage.swap_bytes + sum(rss_bytes for _, rss_bytes in usage.descendants.values())
-        with self._reserving(self._node.number, _OfferedJob(pid, size_bytes)):
+        with self._reserving(self._node.number, _OfferedJob(pid, usage.tree_bytes)):
             report = await self.move(pid, "home", progress)
         if self._memory is not None:
             self._memory.arrived(self._node.number, pid)

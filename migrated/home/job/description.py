@@ -6,6 +6,7 @@ import msgspec
 
 from migrated.core.processor_history import ProcessorHistory
 from migrated.probe.tree import Survey
+from migrated.probe.tree_memory import estimated_bytes
 from migrated.wire.messages import UsageReport
 
 
@@ -30,7 +31,7 @@ class JobDescription(msgspec.Struct):
     @property
     def rss_bytes(self) -> int:
         """The tree's memory, by the survey or the host's report, whichever is more."""
-        return max(self.usage.memory_bytes, sum(one.facts.memory_bytes for one in self.tree.all_processes))
+        return max(self.usage.tree_bytes, estimated_bytes([one.facts for one in self.tree.all_processes]))
 
     def forget(self, pid: int) -> None:
         """This descendant has ended."""

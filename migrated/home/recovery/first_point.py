@@ -25,6 +25,7 @@ from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.sched_attributes import read_attributes
+from migrated.probe.tree_memory import estimated_bytes
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.process_state import BodyState, encode_state
@@ -70,7 +71,7 @@ def check_first_point(home: HomeState) -> None:
 def _save(home: HomeState, session: HostSession, freezer: Freezer) -> SavedTree:
     processes = home.tree.all_processes
     pids = [one.facts.pid for one in processes]
-    is_large = sum(one.facts.memory_bytes for one in processes) > FIRST_POINT_BYTES_MAX
+    is_large = estimated_bytes([one.facts for one in processes]) > FIRST_POINT_BYTES_MAX
     shares_with_parent = home.worker.shares_semaphores or home.tree.dormant or home.tree.dormant_memory
     if is_large or home.tree.zombies or home.description.stopped_in_image or shares_with_parent:
         raise NoPoint(WhyLost.NO_POINT_YET())

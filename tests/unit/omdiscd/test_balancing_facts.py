@@ -438,7 +438,7 @@ def test_processes_away_are_asked_a_bounded_number_at_a_time() -> None:
 def test_children_that_were_forked_away_count_as_children() -> None:
     class WithWorkers(Migration):
         async def usage(self, pid: int) -> Usage:
-            return Usage(cpu_s=1.0, rss_bytes=1, descendants={pid + 1: (2.0, 5)})
+            return Usage(cpu_s=1.0, rss_bytes=1, descendants={pid + 1: (2.0, 5)}, tree_bytes=6)
 
     migration = WithWorkers()
     migration.away_list = [ProcessAway(1, 2), ProcessAway(3, 2, members=(4,))]
