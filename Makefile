@@ -13,7 +13,7 @@ MOVES ?= 2000
 MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/acceptance/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
-PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup omcompat
+PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup
 FAST_TESTS := tests/test_architecture.py tests/unit
 # Without cached bytecode, pytest and each command that a test starts compile their modules again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -352,7 +352,3 @@ Command = (
     | BringHome
     | TickSoon
 )
-
-
-# Released names.
-Event = BalancerEvent

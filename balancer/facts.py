@@ -175,7 +175,3 @@ class Stay(msgspec.Struct, frozen=True):
 
 
 Choice = MoveTo | Hold | Stay
-
-
-# Released names.
-Move = MoveTo

@@ -114,7 +114,7 @@ class Gossip:
     def fields_of(self, node: int, now: float) -> LoadFields:
         """The named fields of a node in the table.
 
-        An entry loses them on its way through an old release. The last ones received then hold for FORGET_S, unless the
+        An entry loses them if they do not fit into a message. The last ones received then hold for FORGET_S, unless the
         node has restarted. They are not forwarded, because they may be older than the entry.
         """
         entry = self.table[node][0]

@@ -129,7 +129,3 @@ class History:
         if len(self._programs) > MAX_PROGRAMS:
             del self._programs[next(iter(self._programs))]
         return known
-
-
-# Released names.
-Run = PastRun

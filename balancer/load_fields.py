@@ -1,7 +1,6 @@
 """The named fields of a load entry, and the extension that carries them beside a load vector.
 
-The vector itself cannot grow, because releases 0.1.0 and 0.2.0 reject any other length. They ignore the extension, and
-forward entries without it.
+The vector itself cannot grow, because a node rejects any other length, and gossip must work during an upgrade.
 
 An entry keeps its fields as the bytes that its node encoded, a msgpack map, so fields of a later release are passed on.
 The extension is a msgpack list of (positions, fields), where bit N of `positions` stands for the Nth entry of the

@@ -144,7 +144,7 @@ class PeerBook:
 
 
 def _assumed_topology(gossip: Gossip, cpus: float, now: float) -> Topology:
-    """An earlier release does not tell its cores.  Assume that they are like ours, or its hyperthreads attract jobs."""
+    """For a node whose fields have not arrived: cores like ours, or its hyperthreads would attract jobs."""
     for own, _ in gossip.own_entry(now):
         if (topology := decode_fields(own.fields).topology) and topology.fast < own.cpus:
             return topology.scaled(cpus / own.cpus)

@@ -236,7 +236,3 @@ class ProcessTable:
     def facts(self, now: float) -> tuple[ProcessFacts, ...]:
         """Every process that has been sampled, as a decision sees it."""
         return tuple([f for t in self.tracked.values() if (f := t.facts(now)) is not None])
-
-
-# Released names.
-Tracked = TrackedProcess

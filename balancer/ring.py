@@ -105,8 +105,3 @@ def load_dump(data: bytes) -> list[Decision]:
         at = msgspec.convert(item.get("at"), float, strict=False)
         decisions.append(Decision(view, msgspec.convert(item.get("seed"), int), at, choice))
     return decisions
-
-
-# Released names.
-Entry = RingEntry
-Outcome = MoveOutcome

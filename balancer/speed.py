@@ -39,8 +39,3 @@ def speed_from_rounds(rounds: int, cpu_s: float) -> int:
 def relative_speed(speed: int) -> float:
     """Convert an openMosix speed to a relative one: 1.0 for the standard processor."""
     return speed / STANDARD_SPEED
-
-
-def in_yardstick(load: float, yardstick: int) -> float:
-    """An openMosix load (100 = one process per standard CPU) as shown to people: load * sspeed / 15000."""
-    return load * yardstick / STANDARD_SPEED

@@ -4,7 +4,8 @@ An entry is 40 bytes; 34 fit in an Ethernet frame. Its stamp (incarnation in the
 half) orders the entries of one node. It carries an age, never a clock reading. Decoding does not check values:
 `absurdity` says why an entry is unusable, and such entries are kept so that `explain` can show them.
 
-The format and all 16 flags are fixed by the released nodes. A new field goes into `balancer.load_fields`.
+The format and all 16 flags are fixed, so that gossip works during an upgrade.
+A new field goes into `balancer.load_fields`.
 """
 
 from __future__ import annotations

@@ -1,5 +1,1 @@
 """Process migration.  The folders are layers, listed in .importlinter and explained in docs/dev/architecture.md."""
-
-from omprotocol.alias_finder import AliasFinder
-
-AliasFinder("migrated").install()

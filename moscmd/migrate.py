@@ -14,8 +14,6 @@ from typing import Any
 from moscmd.checkpoints.program import save
 from moscmd.command import EXIT_INTERRUPTED, CommandParser, did_you_mean, print_json, printable, run
 from moscmd.node_argument import FORMS, node_number
-from moscmd.node_argument import MAX_NODE as MAX_NODE
-from moscmd.progress_line import MB as MB
 from moscmd.progress_line import ProgressDisplay
 from omprotocol.checkpoint_save import SaveKind
 from omprotocol.control import request
@@ -104,7 +102,7 @@ def _migrate(arguments: Sequence[str]) -> int:
 
 def _call_off(pid: int) -> str:
     """Cancel the move unless it has committed, and return what to tell the user."""
-    with contextlib.suppress(MosixError, KeyboardInterrupt):  # an older daemon, or a second Ctrl-C
+    with contextlib.suppress(MosixError, KeyboardInterrupt):  # no daemon, or a second Ctrl-C
         answer = request("migrate-cancel", {"pid": pid})
         if not answer["moving"]:
             return f"Interrupted. Process {pid} runs {f'on node {node}' if (node := answer['node']) else 'at home'}."

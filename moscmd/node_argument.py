@@ -51,7 +51,7 @@ def _ask(verb: str, **args: str) -> int | None:
     try:
         return int(request(verb, args)["node"])
     except MosixError as error:
-        if error.code not in ("no-such-node", "unknown-verb"):
+        if error.code != "no-such-node":
             raise
         return None
 

@@ -11,7 +11,6 @@ import time
 from collections.abc import Mapping
 
 from moscmd.process_places import ProcessPlace
-from moscmd.ps_columns import WORD
 
 
 def use_of(place: ProcessPlace, pid: int) -> dict[str, str]:
@@ -25,12 +24,6 @@ def use_of(place: ProcessPlace, pid: int) -> dict[str, str]:
         texts["RSS"] = str(place.rss_bytes // 1024)
         texts["%MEM"] = f"{100 * place.rss_bytes / (os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE')):.1f}"
     return texts
-
-
-def with_true_use(line: str, titles: list[str], use: dict[str, str]) -> str:
-    """Like `with_fields`, for a line that has one word for each title before its command."""
-    last = next((titles.index(name) for name in ("COMMAND", "CMD") if name in titles), len(titles))
-    return with_fields(line, dict(zip(titles[:last], WORD.finditer(line), strict=False)), use)
 
 
 def with_fields(line: str, fields: Mapping[str, re.Match[str]], use: dict[str, str]) -> str:

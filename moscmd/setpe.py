@@ -19,11 +19,10 @@ from omprotocol.map_files import is_boot_link
 from omprotocol.node_names import is_host, parse_number
 from omprotocol.paths import Paths
 from omprotocol.static_map import MAX_NODE, StaticMap, parse_map, render_map
-from omprotocol.text_files import LIMIT_BYTES, read_stream
+from omprotocol.text_files import read_stream
 from omprotocol.this_machine import find_own, resolve
 from omprotocol.timeouts import scaled
 
-MAP_LIMIT_BYTES = LIMIT_BYTES
 OFF_TEXT = "OpenMosix is currently disabled"
 
 

@@ -281,8 +281,5 @@ def main() -> int:
     return 0
 
 
-# Released names.
-TIMED_ROUNDS = 12
-
 if __name__ == "__main__":
     sys.exit(main())

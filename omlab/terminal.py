@@ -18,7 +18,6 @@ from omlab.node import Node
 from omlab.process import PIPE, TERMINAL, NodeProcess
 
 _READ_BYTES = 1 << 16
-_DRAIN_S = 1.0
 
 
 def run_attached(node: Node, argv: list[str], user: str | None, environment: dict[str, str]) -> int:

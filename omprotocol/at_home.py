@@ -11,7 +11,7 @@ import functools
 import os
 
 from omprotocol.errors import MosixError
-from omprotocol.home_marker import MARKER_PID as MARKER_PID
+from omprotocol.home_marker import MARKER_PID
 
 
 class NotAtHome(MosixError):

@@ -40,7 +40,7 @@ class MosixError(Exception):
 
     @property
     def causes(self) -> list[Reason]:
-        """Those of `reasons` that are values.  An earlier release sends none."""
+        """Those of `reasons` that are values."""
         return [reason for reason in self.reasons if isinstance(reason, Reason)]
 
     def because(self, *reasons: Reason) -> Self:

@@ -59,9 +59,3 @@ async def read_frame(reader: asyncio.StreamReader, limit_bytes: int = FRAME_LIMI
         raise FrameError("The connection ended inside a message.") from None
     except (msgspec.MsgspecError, ValueError, RecursionError):
         raise FrameError("A message is not a msgpack map.") from None
-
-
-async def write_frame(writer: asyncio.StreamWriter, body: dict[str, Any], limit_bytes: int = FRAME_LIMIT_BYTES) -> None:
-    """Write one frame and wait until the transport has room again. Raises FrameError, OSError."""
-    writer.write(encode_frame(body, limit_bytes))
-    await writer.drain()

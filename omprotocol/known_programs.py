@@ -52,8 +52,6 @@ class ProgramProfile(NamedTuple):
     """It creates TCP sockets only to see which protocols exist."""
     polls_cgroup: bool = False
     """It reads files of its cgroup again and again, and its results do not depend on them."""
-    compares_devices: bool = False
-    """Before it removes its input, it checks that the device number is still the one that it saw at the open."""
 
     # How its runs are told apart
     is_interpreter: bool = False
@@ -128,7 +126,6 @@ _ROWS: Final = (
         ProgramProfile(optional_counters=r".*/go/telemetry/local/.*\.count", maps_finished=("/_pkg_.a", "-d")),
     ),
     ("pkg/tool/linux_amd64/compile", ProgramProfile(is_worth_placing=True, waits_for_room=True)),
-    ("xz|unxz|lzma|unlzma", ProgramProfile(compares_devices=True)),
     ("python[^/]*", ProgramProfile(imports_modules=True)),
     _interpreters("python|pypy", b"-W", b"-X"),
     _interpreters("perl", b"-I"),

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 UNKNOWN: Final = "unknown"
-"""The code of a reason that an earlier release has sent as text alone."""
+"""The code of a reason that is only text."""
 HOME_HAD_ROOM: Final = "home-had-room"
 """The code by which `mostime` knows the runs that stayed only because too few ran at once."""
 

@@ -168,22 +168,6 @@ def pack_map(table: StaticMap) -> bytes:
     return b"".join(records)
 
 
-def unpack_map(data: bytes) -> StaticMap:
-    """A checked map from records. Raises MosixError `bad-map` on a wrong length, family or table."""
-    if len(data) % _RECORD.size or len(data) > _RECORD.size * MAX_ENTRIES:
-        raise bad_map(f"A table of {len(data)} bytes is not a whole number (up to {MAX_ENTRIES}) of entries")
-    ranges: list[MapRange] = []
-    aliases: list[MapAlias] = []
-    for first, family, _pad, packed, count in _RECORD.iter_unpack(data):
-        if family != _AF_INET:
-            raise bad_map(f"Network family {family} is not supported: only inet is")
-        if count == 0:
-            aliases.append(MapAlias(first, IPv4Address(packed)))
-        else:
-            ranges.append(MapRange(first, IPv4Address(packed), count))
-    return check_map(StaticMap(tuple(ranges), tuple(aliases)))
-
-
 def map_of(nodes: list[tuple[int, IPv4Address]]) -> StaticMap | None:
     """The shortest map of single nodes, neighbours joined into ranges; None for no nodes at all."""
     ranges: list[MapRange] = []

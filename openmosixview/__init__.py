@@ -1,5 +1,1 @@
 """The web interface of the cluster: an unprivileged server that reaches the daemon only through its control socket."""
-
-from omprotocol.alias_finder import AliasFinder
-
-AliasFinder("openmosixview").install()

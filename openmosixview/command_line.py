@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from omprotocol.errors import EXIT_FAILED, EXIT_USAGE, MosixError
 from omprotocol.printable_text import printable
-from openmosixview.version import VERSION
+from omprotocol.version import VERSION
 
 EXIT_CLOSED_PIPE = 141
 EXIT_INTERRUPTED = 130

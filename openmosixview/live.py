@@ -121,7 +121,7 @@ class Live:
         """Fetch `node.details`, which is empty if the daemon fails."""
         try:
             return await self._client.request("node.details")
-        except MosixError:  # an older daemon lacks the verb, and `look` reports one that does not answer
+        except MosixError:  # `look` reports a daemon that does not answer
             return {}
 
     async def _follow_table(self) -> None:

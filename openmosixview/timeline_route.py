@@ -13,8 +13,6 @@ from omprotocol.process_rows import user_name
 from openmosixview.json_requests import query_number
 from openmosixview.process_lists import ProcessLists
 
-_OF_EARLIER_RELEASES = ("unknown-verb", "bad-request")
-
 
 class TimelineRoute:
     """The page keeps the stays, and passes `life` and `after` as the verb `timeline` takes them."""
@@ -33,9 +31,5 @@ class TimelineRoute:
             page = msgspec.convert(await self._lists.ask(home, "timeline", args), TimelinePage)
         except msgspec.ValidationError as error:
             raise MosixError("bad-answer", f"The timeline cannot be read: {error}.") from None
-        except MosixError as error:
-            if error.code in _OF_EARLIER_RELEASES:
-                raise MosixError("unknown-verb", "Earlier releases of openMosix keep no timeline.") from None
-            raise
         users = await asyncio.to_thread(lambda: {uid: user_name(uid) for uid in {stay.uid for stay in page.stays}})
         return web.json_response(msgspec.to_builtins(page) | {"users": users})

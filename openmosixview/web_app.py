@@ -13,6 +13,7 @@ from typing import Any
 from aiohttp import web
 
 from omprotocol.errors import MosixError
+from omprotocol.version import VERSION
 from openmosixview.checkpoints_route import CheckpointsRoute
 from openmosixview.cluster_orders import ClusterOrders
 from openmosixview.collector_orders import CollectorOrders
@@ -24,7 +25,6 @@ from openmosixview.pages import add_pages
 from openmosixview.process_orders import ProcessOrders
 from openmosixview.runs import mosrun_words, parallel_words, working_folder
 from openmosixview.timeline_route import TimelineRoute
-from openmosixview.version import VERSION
 from openmosixview.view import ViewState
 
 BODY_BYTES = 64 << 10

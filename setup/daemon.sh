@@ -20,6 +20,26 @@ daemon_runs() {
 # find_daemon LIBRARY: sets $daemon; fails when none runs from that installation.
 find_daemon() { daemon=$(cat "$run_directory/omdiscd.pid" 2>/dev/null) && daemon_runs "$1"; }
 
+# The first version whose jobs can stay away while a node is upgraded to this one: that of the previous release.
+oldest_with_jobs=0.3.20270105
+
+has_jobs() {
+    for job in "$run_directory"/away/*/ "$run_directory"/guests/*/ "$run_directory"/placers/*/jobs/* "$run_directory"/standing/*/jobs/*; do
+        [ ! -e "$job" ] || return 0
+    done
+    return 1
+}
+
+# may_upgrade LIBRARY: fails, and says why, if that installation has jobs which this release could not serve.
+may_upgrade() {
+    [ -d "$1/venv" ] && has_jobs || return 0
+    installed=$(cat "$1"/venv/lib/*/site-packages/omprotocol/VERSION 2>/dev/null) || installed=0
+    if printf '%s\n' "$oldest_with_jobs" "$installed" | sort --check=quiet --version-sort; then return 0; fi
+    echo "openMosix was not upgraded: this node has guests or jobs away, and its release is older than $oldest_with_jobs." >&2
+    echo "Run 'mosctl bring' on every node, and upgrade again. Undo it with 'mosctl nolstay' when all are upgraded." >&2
+    return 1
+}
+
 # pause_daemon LIBRARY: fails when the daemon of that installation still runs.
 pause_daemon() {
     find_daemon "$1" || return 0

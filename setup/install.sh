@@ -106,7 +106,7 @@ install_completions() { # SHELL DIRECTORY
 }
 
 install_manual() {
-    for page in "$root"/README.md "$root"/docs/*.md "$root"/docs/*.svg "$root"/docs/*/*.md; do
+    for page in "$root"/README.md "$root"/CHANGELOG.md "$root"/docs/*.md "$root"/docs/*.svg "$root"/docs/*/*.md; do
         if [ -f "$page" ]; then install_file 644 "$page" "$prefix/share/doc/openmosix/${page#"$root"/}"; fi
     done
     for name in Makefile part.c analysis.py analysis.ipynb simulate; do
@@ -187,6 +187,7 @@ install_all() {
     trap clean_up EXIT
     trap 'exit 1' HUP INT TERM
     if [ -d "$root/library" ]; then copy_library; else build_library; fi
+    [ -n "$destination" ] || may_upgrade "$library" || exit 1
     [ -n "$destination" ] || pause_daemon "$library" || true
     install_library
     install_commands

@@ -19,7 +19,7 @@ import pytest
 from omprotocol.known_programs import UNKNOWN, profile_of
 
 ROOT = Path(__file__).resolve().parents[1]
-PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup", "omcompat")
+PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
 PROC_PARSERS = {
@@ -169,7 +169,7 @@ def ambiguous_names(sources: dict[str, str]) -> dict[str, list[str]]:
 
 
 def test_one_name_means_one_type() -> None:
-    paths = [path for path in module_files() if path.parent.name != "omcompat" and not path.stem.endswith("_pb2")]
+    paths = [path for path in module_files() if not path.stem.endswith("_pb2")]
     assert ambiguous_names({module_name(path): path.read_text() for path in paths}) == {}
 
 
@@ -267,7 +267,7 @@ def test_only_the_table_names_programs() -> None:
 
 @pytest.mark.parametrize(
     "source",
-    ['name == "cc1plus"', 'exe.endswith("/bin/javac")', "def is_gcc(): ...", 're.compile(rb"xz|gzip")', 'A = ".gcno"'],
+    ['name == "cc1plus"', 'exe.endswith("/bin/javac")', "def is_gcc(): ...", 're.compile(rb"cc1|gzip")', 'A = ".gcno"'],
 )
 def test_a_program_outside_the_table_would_be_seen(source: str) -> None:
     assert programs_named(source)

@@ -10,8 +10,6 @@ from balancer.policies.ours import OursPolicy
 from balancer.policies.placement_only import BestInViewPolicy
 from balancer.policies.two_choices import TwoChoicesPolicy
 
-DEFAULT = "ours"
-
 POLICIES: dict[str, Policy] = {
     policy.name: policy
     for policy in (

@@ -188,7 +188,3 @@ def simulate(scenario: Scenario, policy: str, seed: int, window: int = 0) -> Sim
     )
     simulation.run()
     return simulation
-
-
-# Released names.
-Options = ScenarioOptions

@@ -132,7 +132,3 @@ def memory_stream(seed: int, nodes: int, mem_total: float, jobs: int, size_s: fl
     sizes = [0.5 + draw.random() for _ in range(jobs)]
     scale = 1.3 * mem_total / sum(sizes)
     return [StreamJob(1.0 + 0.2 * i, size_s, sizes[i] * scale, 1) for i in range(jobs)]
-
-
-# Released names.
-Arrival = StreamJob

@@ -207,8 +207,3 @@ TARGETS: dict[str, Target] = {
     "windows": windows,
     "liar": liar,
 }
-
-
-# Released names.
-Check = TargetCheck
-Progress = ShowProgress

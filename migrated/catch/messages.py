@@ -40,8 +40,6 @@ class Caught(msgspec.Struct, tag="Caught"):
     has_same_processor: bool = False
     extra_ns: int = 0
     may_fork: bool = True
-    is_compiler: bool = False
-    """Only for a placer of c0c5855f.  Later ones look up the profile of the process."""
     is_worker: bool = False
 
 

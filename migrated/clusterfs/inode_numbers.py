@@ -14,7 +14,6 @@ from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import Buffer, WireError
 
 BRANCH_SHIFT: Final = 40
-MAX_BRANCHES: Final = 1 << 64 - BRANCH_SHIFT
 GREETING: Final = struct.Struct("=8sQ")
 """A client's first message: the protocol's magic string (below) and the first ID of its branch."""
 GREETING_MAGIC: Final = b"mfs 4\n\0\0"

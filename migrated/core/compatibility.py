@@ -9,56 +9,13 @@ import msgspec
 
 from migrated.core.processor import AVX512, Processor, lacking, misplaced
 
-PROTOCOL: Final = 2
+PROTOCOL: Final = 3
 """The version of everything that two nodes exchange for a move: offer, shim messages, page stream and MFS.
 
-Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
+A job leaves only for a node with the same version.  Raise it in each release that changes any of these.
 """
-REVISION: Final = 10
-"""Counts the additions to PROTOCOL that a shim may use only if its peer knows them.
-
-It rises at most once between two releases.  3726d46 has revision 0, c3951ee9 has 2, c0c5855f 6, e5507c1e 7,
-0404d459 8, and 5737fdea 9.
-"""
-POINTS_REVISION: Final = 2
-"""The first revision with recovery points."""
-ORPHANS_REVISION: Final = 6
-"""The first revision that brings orphans home, and relays a tree's connection to its own listener for that."""
-MEMORY_REVISION: Final = 6
-"""The first revision that recalls a guest whose host is short of memory."""
-COMPILERS_REVISION: Final = 6
-"""The first revision that brings a placed job home with a record lock, or with an unused TCP socket."""
-PATHS_REVISION: Final = 6
-"""The first revision that answers for a path below /dev, /proc or /sys without a recall."""
-QUEUES_REVISION: Final = 6
-"""The first revision that restores descriptors in flight, unaccepted data and System V objects in place.
-
-It takes a Captured of any size, in parts and with attachments.
-"""
-LISTENERS_REVISION: Final = 6
-"""The first revision that restores in place a listener with clients from outside, and one that does not listen yet."""
-TERMINALS_REVISION: Final = 7
-"""The first revision that carries the unread bytes of a tree's own pseudo terminals from one host to the next."""
-WATCHES_REVISION: Final = 7
-"""The first revision that knows Cause.SHARED_WATCH, and restores an epoll entry for a closed terminal."""
-DORMANT_REVISION: Final = 8
-"""The first revision that recalls a guest before it uses a dormant descriptor."""
-DEPUTY_ACTS_REVISION: Final = 8
-"""The first revision that knows Cause.RECORD_LOCK and Cause.NEW_NAME."""
-DORMANT_MEMORY_REVISION: Final = 9
-"""The first revision that recalls a guest before it uses dormant memory."""
-SYNC_REVISION: Final = 10
-"""The first revision that answers a SyncRequest."""
-COMPRESSION_REVISION: Final = 10
-"""The first revision that takes compressed records in a page stream."""
-LOOKUPS_REVISION: Final = 10
-"""The first revision that connects a placed job to a name service."""
-FIRST_PROTOCOL: Final = 1
-"""The protocol of release 0.1.0, which announces no version.
-
-Home shims of that release outlive an upgrade and bring their processes home through a guest shim of this release. So
-messages may gain fields with defaults, but must not change otherwise.
-"""
+PREVIOUS_PROTOCOL: Final = 2
+"""The version of the previous release.  Its home shims outlive an upgrade, and may then ask for a local guest."""
 PROBLEM_CHARACTERS: Final = 160
 """Length limit for `Profile.problem`: a profile must fit into a datagram."""
 
@@ -71,7 +28,7 @@ class Profile(msgspec.Struct, frozen=True):
     `accepts_other_accounts`: it hosts any process whose uid belongs to another account here.
     """
 
-    protocol: int = FIRST_PROTOCOL
+    protocol: int = PROTOCOL
     criu: tuple[int, ...] = ()
     processor: Processor = Processor("0")
     problem: str = ""
@@ -89,9 +46,7 @@ def encode_profile(profile: Profile) -> bytes:
 
 
 def decode_profile(announced: bytes) -> Profile:
-    """Decode an announced profile.  An empty one yields FIRST_PROTOCOL, an unreadable one protocol 0."""
-    if not announced:
-        return Profile()
+    """Decode an announced profile.  An unreadable one yields protocol 0."""
     try:
         protocol = msgspec.msgpack.decode(announced, type=_Versioned).protocol
         return msgspec.msgpack.decode(announced, type=Profile) if protocol == PROTOCOL else Profile(protocol)

@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-import msgspec
-
 _DEVICE_SHIFT = 44
 _ATIME_BITS, _MINOR_BITS = 35, 20
 _ATIME_LIMIT_S = 1 << _ATIME_BITS - 1
@@ -68,17 +66,6 @@ def split_atime(tagged: int) -> tuple[int, int]:
     """The access time and the device that `tag_atime` was given."""
     tag, biased_s = divmod((tagged + _ATIME_LIMIT_S) % (1 << 64), 1 << _ATIME_BITS)
     return biased_s - _ATIME_LIMIT_S, tag >> _MINOR_BITS << 8 | tag & 0xFF | (tag & 0xFFF00) << 12
-
-
-class KnownDevices(msgspec.Struct):
-    """The device numbers that must not change for a tree that walks through directories, if a shim knows no tags.
-
-    `home`: the number of each of home's file systems, by mount point.  `instead`, if not 0, replaces them all: it is
-    the single number that home's files had on the host where the walk began.
-    """
-
-    home: dict[str, int]
-    instead: int = 0
 
 
 def mix_in_device(inode: int, device: int) -> int:

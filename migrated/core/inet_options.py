@@ -3,8 +3,7 @@
 Names and numbers are from asm-generic/socket.h, and from in.h, in6.h, tcp.h and udp.h in include/uapi/linux/.  The
 names lack the prefix of their level, such as TCP_.
 
-`set_options` silently skips an option that its release does not list.  So a new option needs a new REVISION, and a
-socket that has it must not move to an older peer.
+`set_options` silently skips an option that its release does not list.  So a new option needs a new PROTOCOL.
 
 CRIU sets IPV6_V6ONLY on every connected socket that it restores, so reading that option causes a recall too.
 """

@@ -27,16 +27,12 @@ class Cause(enum.StrEnum):
     SECCOMP = "seccomp"
     DESCRIPTOR = "descriptor"
     RELAYED_DESCRIPTOR = "relayed-descriptor"
-    NEW_TERMINAL = "new-terminal"
-    """Only from a host of c3951ee9."""
     PRECAUTION = "precaution"
     """The call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"
     """Of a placed job only."""
     WORKERS = "workers"
     """Of a placed job only.  No call waits."""
-    NO_POINT = "no-point"
-    """Only from a placer of c3951ee9, whose jobs get no recovery point after their exec."""
     ORPHANS = "orphans"
     """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
     EXECUTED = "executed"
@@ -56,17 +52,9 @@ class Cause(enum.StrEnum):
     NEW_NAME = "new-name"
     """Of a placed job only.  It stays away once its deputy shows the name."""
     SHARED_MEMORY = "shared-memory"
-    """The name is the label of the dormant memory, as for SHARED_VALUES."""
-    SHARED_VALUES = "shared-values"
-    """Only the shims of an earlier release report it."""
+    """The name is the label of the dormant memory."""
     NEXT_COMMAND = "next-command"
     """Only for a process in `Hints.launchers`, whose command is the name."""
-
-
-NEWER_CAUSES: Final = frozenset(
-    {Cause.SYSTEM_CALL, Cause.NAMESPACE, Cause.SECCOMP, Cause.DESCRIPTOR, Cause.RELAYED_DESCRIPTOR, Cause.PRECAUTION}
-)
-"""The causes that a home shim of release 0.2.0 does not know.  It is sent SYSTEM_V, which it always acts on."""
 
 
 RUNS_AWAY: Final = 0
@@ -107,11 +95,9 @@ RULES: Final = {
     Cause.RELAYED_DESCRIPTOR: RecallRule(
         "it was about to pass on a relayed descriptor", RUNS_AWAY, False, needs_place=True
     ),
-    Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal"),
     Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
     Cause.WORKERS: RecallRule("it ran several busy processes at once", RUNS_AWAY, is_optional=True),
-    Cause.NO_POINT: RecallRule("it needed a new recovery point", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
     Cause.EXECUTED: RecallRule("another process executed {name}, which it had written", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),
@@ -121,7 +107,6 @@ RULES: Final = {
     Cause.RECORD_LOCK: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.NEW_NAME: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.SHARED_MEMORY: RecallRule("it was about to use {name}", needs_place=True),
-    Cause.SHARED_VALUES: RecallRule("it made too many reads and writes of values in {name}", needs_place=True),
     Cause.NEXT_COMMAND: RecallRule("{name}, which had left with its children, was about to start another", RUNS_AWAY),
     Cause.SHARED_WATCH: RecallRule(
         "it was about to watch with epoll a descriptor that a process at home shares",

@@ -1,15 +1,11 @@
-"""Puts reasons against a move together for a message: those of a child, several in one line, and the advice.  Pure.
-
-The functions also take a reason as plain text, as the releases gave it.
-"""
+"""Puts reasons against a move together for a message: those of a child, several in one line, and the advice.  Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from migrated.core.reasons.released import from_text
 from migrated.core.reasons.staying import EXPLAINING, LASTING
-from omprotocol.reason import NO_REASON, Reason
+from omprotocol.reason import NO_REASON, Reason, as_reason
 
 _SHOWN = 4
 
@@ -42,27 +38,7 @@ def listed(reasons: Sequence[str]) -> Reason:
     """The first few reasons in one line, with the decisive one's code: a thousand sockets can give a thousand."""
     if not reasons:
         return NO_REASON
-    typed, more = [_typed(reason) for reason in reasons], len(reasons) - _SHOWN
+    typed, more = [as_reason(reason) for reason in reasons], len(reasons) - _SHOWN
     text = ", ".join([*(one.sentence for one in typed[:_SHOWN]), *([f"and {more} more"] if more > 0 else [])])
     first = decisive(typed)
     return Reason(text, first.code, first.details, advice=first.advice)
-
-
-def split(reason: str) -> tuple[int | None, str]:
-    """Split a reason into the PID of the descendant it concerns (None for the root) and the reason itself."""
-    child = _typed(reason).details.get("child")
-    return (child, reason.partition(": ")[2]) if isinstance(child, int) else (None, reason)
-
-
-def plain(reason: str) -> str:
-    """The reason's sentence, also if it has a keyword of openMosix."""
-    return str(_typed(reason).sentence)
-
-
-def advice(pid: int, reason: str) -> str:
-    """What the owner of process `pid` can do about the reason, as one sentence; empty when there is nothing."""
-    return _typed(reason, pid).advice
-
-
-def _typed(reason: str, pid: int = 0) -> Reason:
-    return reason if isinstance(reason, Reason) else from_text(reason, pid)

@@ -709,9 +709,3 @@ def entry_for(number: int) -> tuple[str, Rule]:
     if number == FOREIGN:
         return "a system call of i386", Recall(Cause.PROGRAM_32_BIT)
     return TABLE.get(number, (f"system call {number}", RECALL))
-
-
-def entry_without_exec_for(number: int) -> tuple[str, Rule]:
-    """Like `entry_for`, for a process whose deputy could not become another program."""
-    name, rule = entry_for(number)
-    return name, Recall(Cause.PRECAUTION, "start a program") if name in ("execve", "execveat") else rule

@@ -48,7 +48,7 @@ def _usable(place: CriuInstallation) -> bool:
 
 
 def _mark_ns(place: CriuInstallation) -> int:
-    """The first whole second after both events, so that the shims of earlier releases accept the cache too."""
+    """The first whole second after both events."""
     return (int(max(_boot_time(), os.stat(place.binary).st_ctime)) + 1) * 10**9
 
 

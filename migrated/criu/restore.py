@@ -52,7 +52,6 @@ class RestoreRequest(msgspec.Struct, kw_only=True):
     shell_job: bool = True
     file_locks: bool = True
     clocks_ahead_ns: tuple[int, int] = (0, 0)  # see images/clocks.py
-    lazy_pages: bool = False  # hand over a userfaultfd of each process: see omcompat/lazy_pages.py
     log_level: int = 1  # errors only: every line costs a write
 
 
@@ -84,7 +83,7 @@ def start_restore(
     library = libcriu.load(place.library)
     images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
     ours, theirs = worker_socketpair()
-    options = ["--restore-sibling", *(["--lazy-pages"] if request.lazy_pages else [])]
+    options = ["--restore-sibling"]
     terminal = [] if request.session_tty_fd is None else [os.dup(request.session_tty_fd)]  # CRIU closes those in `fds`
     choose_pid()
     worker = started_by(

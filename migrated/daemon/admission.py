@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import msgspec
 
 from migrated.core.accepted_accounts import AcceptedAccounts, accepts
-from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, Profile, obstacle, protocol_obstacle
+from migrated.core.compatibility import PREVIOUS_PROTOCOL, PROTOCOL, Profile, obstacle, protocol_obstacle
 from migrated.core.errors import Incompatible
 from migrated.linux import kernel_features
 from migrated.linux.credentials import account_name
@@ -43,10 +43,10 @@ async def obstacle_to_offer(
     offer: dict[str, Any], home: int, node: int, own: Profile, accepted: AcceptedAccounts
 ) -> str:
     """Return why `node` cannot run what `home` offers, or "".  Raises MosixError if the offer is malformed."""
-    protocol = offer.get("protocol", FIRST_PROTOCOL)
+    protocol = offer.get("protocol")
     if not isinstance(protocol, int):
         raise MosixError("bad-request", "The offer names no valid protocol.", 255)
-    if protocol == FIRST_PROTOCOL and home == node:
+    if protocol == PREVIOUS_PROTOCOL and home == node:
         return ""  # a process that left before the upgrade is coming home
     if protocol != PROTOCOL:
         return protocol_obstacle(home, protocol, node, PROTOCOL)

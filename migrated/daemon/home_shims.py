@@ -14,7 +14,6 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.commit_states import Recovery, State, recovery
-from migrated.core.compatibility import PROTOCOL
 from migrated.core.lease import LeaseTerms, certain_after_s
 from migrated.daemon.cleanup import sweep_away
 from migrated.daemon.daemon_interface import LocalNode, home_spec
@@ -61,9 +60,6 @@ class ShimExited(MosixError):
 @dataclass(eq=False)
 class _HomeShim:
     """One home shim.  Compared by identity, because a process can have several shims, one after another."""
-
-    protocol: int = PROTOCOL
-    """May differ from this daemon's if the shim was started by another release."""
 
 
 class HomeShims:
@@ -135,18 +131,14 @@ class HomeShims:
             if record.pid not in self._shim_of:
                 self._background.create_task(self._run_recovery(record), name=f"put right {record.pid}")
 
-    def is_of_other_release(self, pid: int) -> bool:
-        """Whether `pid` has a shim whose protocol is not this daemon's."""
-        return pid in self._shim_of and self._shim_of[pid].protocol != PROTOCOL
-
     def is_outdated(self, pid: int) -> bool:
-        """Whether the shim of `pid` is from before a change of this node's number or cluster key."""
+        """Whether the shim of `pid` is from before a change of this node's number, cluster key or protocol."""
         return is_outdated(self._work_dir(pid))
 
     async def cancel(self, pid: int) -> None:
         """Ask the home shim to call off the move in progress.  Does nothing if there is none, or it has committed."""
         shim = self._shim_of.get(root := self.root_of(pid))
-        if shim is not None and shim.protocol == PROTOCOL:
+        if shim is not None:
             with contextlib.suppress(TimeoutError):  # the shim is busy; the caller asks again
                 async with asyncio.timeout(STATUS_TIMEOUT_S):
                     await send_request(self._work_dir(root), CancelRequest(), NoResult)
@@ -262,7 +254,7 @@ class HomeShims:
         if (status := await self._shim_status(pid)) is None:
             return False
         self._store_status(pid, start_ticks, status)
-        shim = self._shim_of[pid] = _HomeShim(status.protocol)
+        shim = self._shim_of[pid] = _HomeShim()
         if status.state != State.AWAY and self._background is not None:
             self._background.create_task(self._follow(pid, start_ticks, shim), name=f"follow {pid}")
         self._shims.watch(status.shim_pid, lambda: self._shim_ended(pid, shim))

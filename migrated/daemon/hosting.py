@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from migrated.core.compatibility import REVISION
 from migrated.daemon.admission import admit, other_accounts
 from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcomes, sweep_guests
 from migrated.daemon.daemon_interface import LocalNode
@@ -101,7 +100,7 @@ class Hosting:
         await fault_point(paths.run_dir, "guest-offered")
         line = await self._shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         ports: dict[str, Any] = json.loads(line)
-        return ports | {"protocol": spec.protocol, "takes_page_offers": True, "revision": REVISION}
+        return ports | {"protocol": spec.protocol}
 
     def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration or a standing jail here.  "running" and "pending" are not final."""

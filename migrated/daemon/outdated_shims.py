@@ -1,4 +1,4 @@
-"""Marks the shims whose certificate is out of date, because this node has another number or cluster key by now.
+"""Marks the shims that are out of date, because this node has another number, cluster key or protocol by now.
 
 Such a shim keeps its connections and restores them after an outage, but must not be given a new host.
 """
@@ -9,6 +9,7 @@ import contextlib
 from pathlib import Path
 from typing import Final
 
+from migrated.core.compatibility import PROTOCOL
 from migrated.wire.placed_records import PLACERS
 from omprotocol.certificates import Identity
 
@@ -23,7 +24,7 @@ def home_directories(run_dir: Path) -> list[Path]:
 
 def mark_outdated(run_dir: Path, identity: Identity) -> None:
     """Call this before the daemon starts a shim.  Raises OSError."""
-    path, issued_as = run_dir / _ISSUED_AS, f"{identity.node}\n{identity.authority_pem}"
+    path, issued_as = run_dir / _ISSUED_AS, f"{PROTOCOL} {identity.node}\n{identity.authority_pem}"
     if path.exists() and path.read_text() != issued_as:
         for directory in home_directories(run_dir):
             with contextlib.suppress(FileNotFoundError):  # the shim has just ended

@@ -80,7 +80,7 @@ class Placers:
             )
             try:
                 await self._ask(directory, request, NoResult, _STATUS_TIMEOUT_S)
-            except MosixError as error:  # it has just exited, or is of an earlier release
+            except MosixError as error:  # it has just exited
                 _log.info("placer.keeps_settings", extra={"uid": owner.uid, "why": error.message})
 
         await asyncio.gather(*(tell(directory, record.owner) for directory, record in self._placers.items()))
@@ -103,7 +103,7 @@ class Placers:
             if self._record_in(directory) is None:
                 await self._start(directory, owner, placer)
         if is_outdated(directory):
-            text = f"The placer of user {owner.uid} is from before a change of this node's number or cluster key"
+            text = f"The placer of user {owner.uid} is from before a change of this node's number, key or release"
             raise MosixError("busy", f"{text}; it opens no link until it has been idle.", 255)
         await self._ask(directory, LinkRequest(owner, destination, for_compilers), NoResult, _LINK_TIMEOUT_S)
 

@@ -11,7 +11,6 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator, Sequence
 
-from migrated.core.reasons.released import from_text
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed, of_child
 from migrated.probe.fds import read_descriptors
@@ -19,7 +18,7 @@ from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessVanished, descendants, read_facts
 from migrated.survey.check import survey
 from omprotocol.errors import MosixError
-from omprotocol.reason import NO_REASON, UNKNOWN, Reason
+from omprotocol.reason import NO_REASON, Reason, as_reason
 
 STAYS = "It keeps running at home."
 _HARMLESS_DEVICES = ("/dev/shm/", "/dev/zero", "/dev/null")
@@ -28,7 +27,7 @@ _SHOWN = 4
 
 def refusal(pid: int, reasons: Sequence[str], exit_status: int, *, is_home: bool = True) -> MosixError:
     """Return the error "unmovable" for the survey's `reasons` (at least one).  May read the maps of all processes."""
-    typed = [one if isinstance(one, Reason) and one.code != UNKNOWN else from_text(str(one), pid) for one in reasons]
+    typed = [as_reason(one) for one in reasons]
     detailed = [_detailed(pid, reason) for reason in typed]
     line = listed(detailed)
     stays = "" if Why.ENDED.is_among(typed) else STAYS if is_home else "It keeps running on its host."

@@ -7,7 +7,6 @@ daemon's event loop.  See docs/dev/requests.md.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -20,7 +19,6 @@ from migrated.core.compatibility import crossing_waiver, obstacle
 from migrated.core.errors import Incompatible
 from migrated.core.hints import Hints
 from migrated.core.lease import LeaseTerms
-from migrated.core.recovery.outlook import LossOutlook
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.daemon.home_shims import HomeShims, ShimExited
 from migrated.daemon.hosting import GUEST_PORTS, MAX_GUESTS, Hosting
@@ -164,9 +162,6 @@ class MigrationService:
         if self._placers.entry(root) is not None:
             report = await self._bring_placed_home(root, pass_on, may_be_inexact=may_be_inexact)
         elif self._homes.entry(root) is not None:
-            with contextlib.suppress(TimeoutError):  # a busy shim answers the request itself
-                if (outlook := (await self._homes.status(root)).outlook) == LossOutlook():
-                    raise MosixError("not-recovered", f"Process {pid} cannot be recovered: {outlook.why_lost}.", 255)
             report = await self._ask_shim(read_facts(root), RecoverRequest(may_be_inexact), pass_on)
         if report is None:
             raise MosixError("not-away", f"Process {pid} runs at home; there is nothing to recover.", 255)
@@ -269,11 +264,11 @@ class MigrationService:
         return msgspec.structs.replace(destination, processor=theirs.processor, waived=waived), why
 
     def _shim_obstacle(self, pid: int) -> str:
-        if self._homes.entry(pid) is not None and self._homes.is_outdated(pid):
-            return f"it left before this node's number or key changed, and can only come home (`migrate {pid} home`)"
-        if self._homes.entry(pid) is None or not self._homes.is_of_other_release(pid):
+        if self._homes.entry(pid) is None or not self._homes.is_outdated(pid):
             return ""
-        return f"it left under another release of openMosix and can only come home (`migrate {pid} home`)"
+        return (
+            f"it left before this node's number, key or release changed, and can only come home (`migrate {pid} home`)"
+        )
 
     async def _bring_descendants_home(self, root: int, progress: ReportProgress) -> None:
         """Bring home the descendants that migrated separately, since a tree moves as a unit.  Raises MosixError."""

@@ -16,7 +16,7 @@ from migrated.daemon.outdated_shims import home_directories
 from migrated.jail.guest_records import GuestRecord, known_guests
 from migrated.wire.placed_records import STANDING, ShimRecord, living_shims
 from migrated.wire.request_socket import send_request
-from migrated.wire.requests import NoResult, ShimStatus, ShutOutRequest, StatusRequest
+from migrated.wire.requests import NoResult, ShutOutRequest
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -39,19 +39,12 @@ async def _tell(directory: Path, request: ShutOutRequest) -> None:
     while True:
         try:
             async with asyncio.timeout(_ANSWER_S):
-                if (answer := await send_request(directory, request, NoResult)) is not None and not answer.ok:
-                    await _end_if_there(directory, request)
+                if (answer := await send_request(directory, request, NoResult)) is not None:
+                    answer.value()
                 return
         except (MosixError, TimeoutError, ValueError, msgspec.ValidationError) as error:
             _log.warning("shim.not_cut_off", extra={"directory": str(directory), "why": str(error) or "no answer"})
             await asyncio.sleep(_ANSWER_S)
-
-
-async def _end_if_there(directory: Path, request: ShutOutRequest) -> None:
-    """For a home shim of release 0.1.0 or 0.2.0.  The daemon ends the process of a shim that has died."""
-    answer = await send_request(directory, StatusRequest(), ShimStatus)
-    if answer is not None and request.covers(answer.value().node, ""):
-        _kill(answer.value().shim_pid)
 
 
 def _kill(pid: int) -> None:

@@ -30,7 +30,7 @@ from migrated.deputy.process_lock import ProcessLocked
 from migrated.guest import main as guest_main
 from migrated.guest.standing import main as standing_main
 from migrated.home import main as home_main
-from migrated.linux.cgroups import leave_service, remove_unmanaged
+from migrated.linux.cgroups import leave_service
 from migrated.linux.process_title import set_title
 from migrated.linux.spawn import IDENTITY, REFUSED
 from migrated.placer import main as placer_main
@@ -64,7 +64,6 @@ def main() -> int:
         pass  # a container without CAP_SYS_NICE: shims run at normal priority
     try:
         leave_service()
-        remove_unmanaged()
     except OSError as error:  # the unit's KillMode still spares the shims, but this node cannot limit its guests
         logging.getLogger(__name__).error("shims.no_scope: %s", error)
     warm_up()

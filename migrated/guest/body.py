@@ -60,7 +60,6 @@ class BodyMaker(abc.ABC):
 def begin_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
     """Create the sides of the resource kinds, and start the jail.  Raises what they and the maker raise."""
     prepare = arrival.prepare
-    guest.home_revision = prepare.revision
     guest.affinities = {tid: one.processors for tid, one in prepare.attributes.items()}
     guest.kinds = maker.create_sides(arrival)
     guest.watched_memory = arrival.needs.watched_memory

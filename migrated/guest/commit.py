@@ -10,7 +10,6 @@ import os
 from collections.abc import Awaitable, Coroutine
 from typing import Any
 
-from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
 from migrated.core.lease import GuestLease, LeaseAction
 from migrated.guest.body import BodyMaker
 from migrated.guest.connections import GIVEN_UP, until_given_up
@@ -33,7 +32,7 @@ async def wait_for_commit(guest: GuestState, arrival: Arrival, decision: Awaitab
     """
     await guest.at("guest-gate")
     ready_at_s = now()
-    await guest.link.send(AtBarrier(arrival.streamed_bytes, REVISION))
+    await guest.link.send(AtBarrier(arrival.streamed_bytes))
     async with asyncio.timeout(BARRIER_TIMEOUT_S):
         go = await decision
     if not isinstance(go, Go):
@@ -51,12 +50,11 @@ async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arr
     write_guest(guest.directory, guest.spec, os.getpid(), guest.body)
     (guest.directory / "ran").touch()
     await guest.at("guest-ran")
-    if guest.spec.protocol > FIRST_PROTOCOL:
-        calls.begin_recalls()
+    calls.begin_recalls()
     await maker.start(arrival)
     guest.body_started()
     await guest.at("guest-running")
-    await guest.link.send(Running(REVISION))
+    await guest.link.send(Running())
 
 
 async def unless_given_up(guest: GuestState, start: Coroutine[Any, Any, None]) -> None:

@@ -21,12 +21,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.guest.root import GuestRoot
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.fork_child import fork_child
 from migrated.linux.poll import readable, until_readable
-from migrated.linux.resumable_stream import ResumableStream, Stream, StreamLost
+from migrated.linux.resumable_stream import ResumableStream, StreamLost
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.mfs.client.cached_reads import CachedReads
@@ -190,11 +189,9 @@ def _run_fuse_proxy(
 ) -> int:
     hello = hello_of(spec)
     connection = answer(listener, spec.identity, spec.home, hello, CONNECT_TIMEOUT_S)
-    stream: Stream = connection
-    if spec.protocol != FIRST_PROTOCOL:
-        stream = ResumableStream(
-            notice_outages(connection), partial(_accept_reconnection, spec, hello, listener, mounted), leads=False
-        )
+    stream = ResumableStream(
+        notice_outages(connection), partial(_accept_reconnection, spec, hello, listener, mounted), leads=False
+    )
     if not os.read(mounted, 1):
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits

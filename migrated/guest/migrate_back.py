@@ -7,12 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 import sys
 from functools import partial
 
-from migrated.core.compatibility import QUEUES_REVISION, WATCHES_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
@@ -109,20 +107,17 @@ class GuestCapture:
     async def message(self, attachments: Attachments | None) -> Captured:
         """Build the answer to Capture.  Posts the tree's remaining output, and takes back its unread input."""
         states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
-        processors = 0 if self._guest.home_revision else os.cpu_count() or 1
-        answer = Captured(b"", {}, {}, {}, zombies=self._zombies, processors=processors)
+        answer = Captured(b"", {}, {}, {}, zombies=self._zombies)
         departure = Departure(
             list(states), answer, states=states, held={pid: one.threads for pid, one in self._snapshots.items()}
         )
         departure.takes_precautions = self._guest.recalls.takes_precautions
-        if self._guest.home_revision >= QUEUES_REVISION:
-            departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
-            if attachments is not None:
-                departure.room_bytes, departure.attachments = sys.maxsize, attachments
+        departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
+        if attachments is not None:
+            departure.room_bytes, departure.attachments = sys.maxsize, attachments
         await self._guest.detach(departure)
         find_shared(states)
-        terminal = self._guest.relays.slave if self._guest.home_revision >= WATCHES_REVISION else -1
-        find_displaced(departure.files, {pid: state.pid for pid, state in states.items()}, terminal)
+        find_displaced(departure.files, {pid: state.pid for pid, state in states.items()}, self._guest.relays.slave)
         answer.state, *answer.members = map(encode_state, states.values())
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
         answer.offsets = offsets_of(departure.pids[0])

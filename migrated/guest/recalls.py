@@ -24,16 +24,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from migrated.core.compatibility import ORPHANS_REVISION, PATHS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import LockTarget
-from migrated.core.recall import NEWER_CAUSES, RULES, Cause
+from migrated.core.recall import RULES, Cause
 from migrated.core.syscall_rules import Recall
 from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.covers.home_paths import PathQuestion
 from migrated.guest.recall_causes import PRECAUTIONS, CallTable, RecallCauses, possible_recall, precaution_at_home
 from migrated.guest.recall_request import recall_request, with_file
-from migrated.guest.shared_mappings import mapped_files
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
@@ -81,7 +79,6 @@ class GuestRecalls:
         """Whether a local guest does.  After one has failed, each further call would wait for home in vain."""
         self.is_wanted_home = False
         """Whether home's last order to stop the tree was for a recall."""
-        self._home_revision = 0
         self._reported_at = -math.inf
         self._held: dict[RecallWanted, _Held] = {}
         self.neighbours: Callable[[], Iterable[GuestRecalls]] = tuple
@@ -120,15 +117,11 @@ class GuestRecalls:
         """Whether home knows of the last freeze, and may have let the tree open a file that it must not use here."""
         return now() < self._reported_at + _REPORT_COUNTS_S
 
-    def begin(
-        self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool, home_revision: int
-    ) -> None:
+    def begin(self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
         self._causes = RecallCauses(tree_pids, self._table, is_local=not has_remote_files)
-        self._home_revision, self.takes_precautions = home_revision, home_revision > 0
+        self.takes_precautions = True
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
-        for wanted in mapped_files(tree_pids()) if has_remote_files and not home_revision else ():
-            self._post(wanted)
 
     def end(self) -> None:
         """Stop checking calls: the seccomp listener has been closed."""
@@ -167,7 +160,7 @@ class GuestRecalls:
         `path`: the call fails without a recall if home lacks this path.
         """
         is_in_vain = cause is Cause.PRECAUTION and not (self._has_remote_files or self.takes_precautions)
-        if self._listener < 0 or is_in_vain or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
+        if self._listener < 0 or is_in_vain:
             answer(listener, call, None)
         else:
             name = with_file(name, call) if lock or cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
@@ -183,7 +176,7 @@ class GuestRecalls:
 
         A tree with an orphan can only be restored in place, and may enter a state that prevents that.
         """
-        if self._has_remote_files and self._home_revision >= ORPHANS_REVISION and self._orphans is not None:
+        if self._has_remote_files and self._orphans is not None:
             before, pids = self._orphans, self._tree_pids()
             self._orphans = orphans_among(pids, body) if len(pids) > 1 and body in pids else set()
             if before & self._orphans:
@@ -240,7 +233,7 @@ class GuestRecalls:
         """Call this every few milliseconds while the freeze for a move is pending: it ends what that waits for."""
         self.restart(for_a_move=True)
         self.unblock_mounts(lasted_s)
-        if self._home_revision and lasted_s > _LONG_FREEZE_S and now() > self._reported_at + _LONG_FREEZE_S:
+        if lasted_s > _LONG_FREEZE_S and now() > self._reported_at + _LONG_FREEZE_S:
             self._reported_at = now()
             self._post(FreezePending())  # home may be what the freeze waits for
 
@@ -267,8 +260,6 @@ class GuestRecalls:
         return RULES[recall.cause].needs_place or (self.takes_precautions and precaution_at_home(recall) is not None)
 
     def _about(self, path: str, wanted: RecallWanted, *, is_read: bool = False) -> RecallWanted:
-        if self._home_revision < PATHS_REVISION:
-            return wanted
         return msgspec.structs.replace(wanted, path=os.fsencode(path), is_read=is_read)
 
     def _examine(self, listener: int, call: InterceptedCall, loop: asyncio.AbstractEventLoop) -> None:
@@ -299,8 +290,6 @@ class GuestRecalls:
         answer(self._listener, call, error or None)
 
     def _hold(self, wanted: RecallWanted, held: _Held) -> None:
-        if wanted.cause in NEWER_CAUSES and not self._home_revision:
-            wanted = msgspec.structs.replace(wanted, cause=Cause.SYSTEM_V)
         if (wanted.pid, wanted.name) in self._staying_32_bit and wanted.cause is Cause.PROGRAM_32_BIT:
             held.end(0)
             return

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
-from migrated.core.compatibility import PATHS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.body import BodyMaker
@@ -65,8 +62,6 @@ class CriuBodyMaker(BodyMaker):
     def start_jail(self, arrival: Arrival) -> Jail:
         guest, root, needs = self._guest, self._guest.root, arrival.needs
         spec = jail_spec(guest.spec, arrival.prepare.jail, needs, str(guest.directory / "jail"), str(self._images))
-        if guest.home_revision >= PATHS_REVISION:
-            spec = msgspec.structs.replace(spec, parents_names={})
         jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)
         root.close_device()
         return jail

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import stat
-from collections.abc import Iterable
 
-from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.guest.recall_request import recall_request
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import open_flags
-from migrated.probe.file_users import is_below_mfs, is_installed, shared_for_writing
+from migrated.probe.file_users import is_below_mfs, is_installed
 from migrated.probe.paths import read_path
 from migrated.wire.recall_messages import RecallWanted
 
@@ -23,20 +20,6 @@ def new_mapping(call: InterceptedCall) -> RecallWanted | None:
     fd = call.integer(4)
     is_writable = open_flags(call.tid, fd) & os.O_ACCMODE == os.O_RDWR  # mprotect(2) may follow
     return _mapping(call.tid, Cause.MAPPING, f"/proc/{call.tid}/fd/{fd}", is_writable=is_writable)
-
-
-def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
-    """Home's files that these processes have mapped shared and writable, each once.
-
-    A home shim of release 0.2.0 needs to be told; a newer one has found them itself.
-    """
-    found: dict[int, RecallWanted] = {}
-    for pid in pids:
-        with contextlib.suppress(OSError, ProcessGone):  # it has ended, or unmapped the file
-            for link in shared_for_writing(pid):
-                if (wanted := _mapping(pid, Cause.MAPPED, str(link), is_writable=True)) is not None:
-                    found.setdefault(wanted.inode, wanted)
-    return list(found.values())
 
 
 def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:

@@ -28,7 +28,7 @@ def jail_spec(spec: GuestSpec, facts: JailFacts, needs: JailNeeds, work_dir: str
         "lacks_state": needs.adjusting,
     }
     if spec.root == "mfs":
-        own["mfs"] = None if spec.has_other_account else mounted_for(Path(spec.run_dir), facts.get("mfs_at_home"))
+        own["mfs"] = None if spec.has_other_account else mounted_for(Path(spec.run_dir), facts["mfs_at_home"])
     from_home = {name: value for name, value in facts.items() if name in JailFacts.__annotations__}
     built = msgspec.convert(from_home | own, JailSpec)
     built.check()

@@ -10,8 +10,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import LockTarget
 from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import Rule
-from migrated.core.syscall_table import entry_for, entry_without_exec_for
+from migrated.core.syscall_table import entry_for
 from migrated.guest.descendants import GuestDescendants
 from migrated.guest.recall_causes import CallTable
 from migrated.guest.recalls import GuestRecalls
@@ -62,9 +61,9 @@ class GuestState:
         self.descendants = GuestDescendants()
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
-        self.home_revision = 0
-        self._table = table
-        self.recalls = GuestRecalls(link.post, self.call_table)
+        self.call_table = table
+        """Gives the name of a system call, and the rule by which the jail's filter treats it."""
+        self.recalls = GuestRecalls(link.post, table)
         self.tracing: GuestTracing | None = None
         """Set before the body runs, if the tree has run on a processor of another kind, or has dormant memory."""
         self.watched_memory: list[Run] = []
@@ -86,11 +85,6 @@ class GuestState:
     def served_jail(self) -> int | None:
         """A process of the jail if its root is served by home; otherwise None."""
         return self.jail.init_pid if self.spec.root == "mfs" else None
-
-    def call_table(self, number: int) -> tuple[str, Rule]:
-        """The name of a system call, and the rule by which the jail's filter treats it."""
-        may_exec = self.started_jail is None or self.started_jail.spec.may_exec
-        return self._table(number) if may_exec else entry_without_exec_for(number)
 
     async def expect(self, event: type[JailEvent]) -> None:
         """Wait for the jail's next event, which must be this one.  Raises MosixError, TimeoutError."""

@@ -11,7 +11,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from migrated.core.compatibility import MEMORY_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.deputy.renice import apply_settings
@@ -137,7 +136,7 @@ class GuestSupervisor:
     async def _leave_when_short_of_memory(self) -> None:
         """Ask for a recall before the kernel would kill a process, and keep the tree frozen until it has left."""
         guest, short_since_s, ask_at_s = self._guest, None, 0.0
-        if self._spec.is_local_guest or guest.home_revision < MEMORY_REVISION:
+        if self._spec.is_local_guest:
             return
         with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # it has ended
             while True:

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from migrated.core.compatibility import PATHS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.memory_uses import direct_addresses, first_within
 from migrated.core.recall import Cause
@@ -75,21 +74,15 @@ class GuestCalls:
         """The same for /proc, once the body is made: CRIU writes to /proc/sys.  Raises OSError."""
         jail = self._guest.jail
         if jail.spec.root == "mfs":
-            ancestors = ancestors_of(jail.spec) if self._guest.home_revision >= PATHS_REVISION else {}
-            await self._kernel.cover_proc(jail.init_pid, ancestors)
+            await self._kernel.cover_proc(jail.init_pid, ancestors_of(jail.spec))
         elif jail.spec.is_local_guest:
             await show_real_ancestors(jail.init_pid, jail.spec)
 
     def begin_recalls(self) -> None:
-        """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""
+        """Enable recalls.  Call this just before the guest runs."""
         if self._listener >= 0:
             guest = self._guest
-            self.recalls.begin(
-                self._listener,
-                guest.jail.pids,
-                has_remote_files=guest.spec.root == "mfs",
-                home_revision=guest.home_revision,
-            )
+            self.recalls.begin(self._listener, guest.jail.pids, has_remote_files=guest.spec.root == "mfs")
 
     def accept(self) -> None:
         """Start or resume accepting intercepted calls.  Idempotent."""

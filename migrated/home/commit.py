@@ -8,7 +8,6 @@ to the previous copy only if it has had none.  See docs/dev/commit-protocol.md.
 from __future__ import annotations
 
 from migrated.core.commit_states import State
-from migrated.core.compatibility import POINTS_REVISION
 from migrated.core.lease import certain_after_s
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.outcome_query import ask_outcome
@@ -66,12 +65,11 @@ async def until_running(home: HomeState, session: HostSession, dispatcher: HomeD
     while the job has a recovery point: the move is completed, so that the job can be recovered.
     """
     try:
-        running = await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
+        await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
     except (TimeoutError, LinkLost) as failure:
         if not home.lock.had_effect or (isinstance(failure, LinkLost) and home.points.point is None):
             raise
-        running = Running(session.revision)
-    home.points.confirm(is_supported=running.revision >= POINTS_REVISION)
+    home.points.confirm()
 
 
 async def revoke(home: HomeState, session: HostSession) -> bool:

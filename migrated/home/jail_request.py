@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import os
 
-from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
 from migrated.inplace.id_claims import STEP
-from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
 from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.mount_point import recorded_mount_point
@@ -20,7 +18,7 @@ from migrated.wire.messages import JailFacts, Prepare
 
 def preparation(home: HomeState, move: Move) -> Prepare:
     """Build the Prepare message, which describes the frozen tree to the target of `move`.  Raises OSError."""
-    prepare, dumped = Prepare(_jail_facts(home), [], home.originals.descendants.pids, revision=REVISION), move.dumped
+    prepare, dumped = Prepare(_jail_facts(home), [], home.originals.descendants.pids), move.dumped
     if dumped is None:
         prepare.relays = home.relays.specs()
         prepare.attributes = read_attributes(one.facts.pid for one in home.tree.all_processes)
@@ -48,7 +46,6 @@ def _jail_facts(home: HomeState) -> JailFacts:
         "gid": facts.gid,
         "groups": list(facts.groups),
         "hostname": os.uname().nodename,
-        "parents_names": read_names(facts.ppid, facts.uid),
         "start_ticks": {facts.pid: facts.start_ticks, **home.originals.descendants.start_ticks},
         "personality": personality_of(facts.pid),
         "foreground_pgid": facts.foreground_pgid if facts.foreground_pgid in groups else 0,

@@ -96,7 +96,7 @@ class PlannedReturn:
             side.configure()
         for side in sides:
             side.requeue()
-        sync_attributes(list(self.deputies), self.back.captured.attributes, self.back.captured.processors)
+        sync_attributes(list(self.deputies), self.back.captured.attributes)
 
         def before_running() -> None:
             trace_returned(home, living)

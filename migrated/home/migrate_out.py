@@ -108,7 +108,7 @@ async def _attempt_move(
         reservation = await _reservation(home, destination, layout)
         if reservation.may_precopy and reservation.streamed:
             async with cancelling_on_failure(home.spec, reservation):
-                if home.originals.inherited and reservation.takes_offers:
+                if home.originals.inherited:
                     precopy.sibling = await until_moved.enter_async_context(sibling_on(destination.node, home))
                 rounds = await precopy_out(home, reservation, layout, precopy, progress)
                 await _check(home, precopy)

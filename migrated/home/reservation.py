@@ -13,8 +13,7 @@ from typing import Final
 
 import msgspec
 
-from migrated.core.compatibility import COMPRESSION_REVISION, FIRST_PROTOCOL, PROTOCOL, protocol_obstacle
-from migrated.core.errors import Incompatible
+from migrated.core.compatibility import PROTOCOL
 from migrated.core.hints import Hints
 from migrated.home.state import HomeSpec, HomeState
 from migrated.linux.credentials import account_name
@@ -79,20 +78,12 @@ def reserve(
 async def _send(spec: HomeSpec, offer: GuestOffer, destination: Destination) -> Reservation:
     where = destination.address, destination.port, spec.identity, destination.node
     answer = await call(*where, "guest-offer", msgspec.to_builtins(offer), timeout_s=OFFER_TIMEOUT_S)
-    if answer.get("protocol") != PROTOCOL:  # a node of FIRST_PROTOCOL accepts any offer
-        why = protocol_obstacle(spec.node, PROTOCOL, destination.node, FIRST_PROTOCOL)
-        raise Incompatible(offer.pid, destination.node, why)
     try:
         ports = msgspec.convert(answer, Ports)
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
     hello = Hello(migration_id=offer.migration_id, token=offer.token, protocol=PROTOCOL)
-    takes_offers = answer.get("takes_page_offers") is True
-    revision = answer.get("revision")
-    may_compress = spec.compress_memory and isinstance(revision, int) and revision >= COMPRESSION_REVISION
-    return Reservation(
-        destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, takes_offers, may_compress
-    )
+    return Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, spec.compress_memory)
 
 
 def _users(facts: ProcessStatus) -> list[tuple[int, str]]:

@@ -16,7 +16,6 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.commit_states import State
-from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.home.local_guest import retry_in_place
 from migrated.home.recalls import HomeRecalls
@@ -239,7 +238,6 @@ class HomeShim:
             run_delay_s=home.description.usage.run_delay_s,
             member_uses=home.description.usage.members,
             shim_pid=os.getpid(),
-            protocol=PROTOCOL,
             waiting=home.is_listed_as_waiting,
             outlook=home.outlook,
             failed_recall=home.failed_recall,

@@ -19,9 +19,7 @@ from collections.abc import Sequence
 from itertools import accumulate, islice
 from pathlib import Path
 
-from migrated.core.page_runs import Run as Run
-from migrated.core.page_runs import size_of, split
-from migrated.core.page_runs import without as without
+from migrated.core.page_runs import Run, size_of, split, without
 from migrated.images import messages
 from migrated.images.image import HEADER_BYTES, decode, decode_first, edit, frame, images_of
 from migrated.images.messages import Entry

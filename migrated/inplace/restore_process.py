@@ -58,7 +58,6 @@ from migrated.inplace.restore_state import (
     start_timers,
 )
 from migrated.inplace.restore_threads import match_threads
-from migrated.inplace.snapshot import vdso_digest_of
 from migrated.inplace.status_flags import set_status_flags
 from migrated.inplace.vdso_layout import HomeLayout, home_layout
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
@@ -198,8 +197,6 @@ class InPlaceRestore:
 
     def _plan_vdso(self) -> list[Reason]:
         state, own = self._state, read_layout(os.getpid())  # the deputy's vdso may be incomplete
-        if state.vdso_digest and not state.vdso:
-            return [] if state.vdso_digest == vdso_digest_of(os.getpid(), own) else [WhyNotBack.OTHER_KERNEL()]
         try:
             self._layout = home_layout(state.mappings, state.vdso, own, read_vdso(os.getpid(), own))
         except OSError as error:

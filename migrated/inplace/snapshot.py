@@ -7,7 +7,6 @@ which is unmapped before the mappings are listed. The body is otherwise unchange
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import signal
 import struct
@@ -34,7 +33,7 @@ from migrated.ptrace.fd_state import read_limits, read_open_files
 from migrated.ptrace.guard_regions import read_guards
 from migrated.ptrace.madvise import MemorySettings, read_memory_settings
 from migrated.ptrace.posix_timers import capture_timers
-from migrated.ptrace.process_state import BodyState, ThreadState, Timer, decode_state, encode_state
+from migrated.ptrace.process_state import BodyState, ThreadState, Timer
 from migrated.ptrace.restart_registers import with_time_left
 from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.scratch import scratch_in
@@ -42,8 +41,6 @@ from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.vdso import leave_vdso, read_vdso, without_proxy
 from omprotocol.errors import MosixError
-
-__all__ = ["BodySnapshot", "BodyState", "decode_state", "encode_state"]
 
 _PR_GET_DUMPABLE, _PR_GET_CHILD_SUBREAPER, _PR_GET_TID_ADDRESS = 3, 37, 40
 _PERSONALITY_QUERY = 0xFFFF_FFFF
@@ -163,7 +160,6 @@ class BodySnapshot:
             pid=inside,
             threads=threads,
             mappings=mappings,
-            vdso_digest=vdso_digest_of(self.pid, mappings),
             vdso=read_vdso(self.pid, mappings),
             brk=brk,
             actions=actions,
@@ -280,12 +276,6 @@ def _reap(pid: int, tids: list[int]) -> None:
             os.waitpid(tid, _WALL)
         except ChildProcessError:
             continue
-
-
-def vdso_digest_of(pid: int, mappings: list[Mapping]) -> bytes:
-    """Return the SHA-256 of the process's vdso; empty if it has none. Raises OSError."""
-    image = read_vdso(pid, mappings)
-    return hashlib.sha256(image).digest() if image else b""
 
 
 def _shared_pages(pid: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:

@@ -8,11 +8,10 @@ from __future__ import annotations
 import contextlib
 import os
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
-from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.core.compatibility import PROTOCOL
 from migrated.core.hints import Hints
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.linux import guest_cgroup
@@ -77,11 +76,6 @@ class _GuestFile(msgspec.Struct):
     hints: Hints = Hints()
     version: int = GUEST_FILE_VERSION
     home_id: str = ""
-
-
-def reported_descendants(told: dict[str, Any]) -> dict[int, int]:
-    """Return the descendants in a shim's report as PID -> start time.  JSON has turned the PIDs into strings."""
-    return {int(pid): int(start_ticks) for pid, start_ticks in told["members"].items()}
 
 
 def _is_alive(pid: int, start_ticks: int) -> bool:
@@ -170,7 +164,7 @@ class GuestSpec(msgspec.Struct):
     home_address: str = ""
     home_port: int = 0
     """The port of the home node's daemon."""
-    protocol: int = FIRST_PROTOCOL
+    protocol: int = PROTOCOL
     hints: Hints = Hints()
     silence_s: float = LEASE_S + GRACE_S
     """How long a file request may wait while home shows no sign of life: the lease plus the grace time."""

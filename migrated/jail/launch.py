@@ -102,13 +102,12 @@ def launch(
     forks: bool = False,
     watched_fds: Sequence[int] = (),
     watched_memory: Sequence[Run] = (),
-    lazy_pages: bool = False,
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
 
     The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
     guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
-    for `stats`, `polls` and `forks`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
+    for `stats`, `polls` and `forks`, see `filter_program`.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -123,7 +122,6 @@ def launch(
         personality=spec.personality,
         clocks_ahead_ns=spec.clocks_ahead_ns,
         freeze_dir=freeze_dir if spec.starts_frozen else None,
-        lazy_pages=lazy_pages,
     )
     # CRIU cannot restore a guest's own seccomp filters on top of ours.
     heard = heard and not os.path.exists(os.path.join(images_dir, GUESTS_FILTERS))
@@ -137,9 +135,7 @@ def launch(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
         is_at_home = spec.is_local_guest
-        intercepted = filter_program(
-            members, future_pids, stats=stats, polls=polls, forks=forks, is_at_home=is_at_home, may_exec=spec.may_exec
-        )
+        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks, is_at_home=is_at_home)
         watches = watching(watched_fds) + watching_memory(watched_memory)
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)

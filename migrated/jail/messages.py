@@ -39,7 +39,6 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     watched_fds: list[int] = []
     watched_memory: list[Run] = []
     """See `JailNeeds`."""
-    lazy_pages: bool = False
     forks: bool = False
     """See `filter_program`."""
 

@@ -35,12 +35,10 @@ class JailSpec(msgspec.Struct, kw_only=True):
     uid: int = 0
     gid: int = 0
     groups: list[int] = []
-    parents_names: dict[str, bytes] = {}  # see parent_cmdline.py
-    start_ticks: dict[int, int] = {}  # of the processes that home has, by PID; earlier releases send none
+    start_ticks: dict[int, int] = {}  # of the processes that home has, by PID
     hostname: str = ""
     domainname: str = ""
     root: Literal["mfs", "local", "bind"] = "mfs"
-    dfsa: list[str] = []  # released, and ignored: MFS finds the host's equal files itself
     mfs: str | None = None  # the host's mount point of /mfs, if the jail gets that mount
     mfs_at_home: str = ""  # home's mount point of /mfs, if it has one
     ctty: bool = False  # whether the terminal becomes the session's controlling terminal
@@ -56,7 +54,6 @@ class JailSpec(msgspec.Struct, kw_only=True):
     lacks_state: bool = False  # whether the guest shim must add state that CRIU does not restore
     limits: JobLimits = JobLimits()
     has_ipv6: bool = True  # whether home's kernel has IPv6
-    may_exec: bool = True  # false if home, of release c0c5855f, could not restore it in place after an execve(2)
 
     @property
     def is_local_guest(self) -> bool:

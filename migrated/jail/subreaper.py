@@ -68,7 +68,6 @@ from migrated.jail.messages import (
     send_event,
     tag_of,
 )
-from migrated.jail.parent_cmdline import show_names
 from migrated.jail.pipe_owners import chown_pipes
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.fork_with_pid import fork_clear_of
@@ -128,7 +127,6 @@ class Subreaper:
                 signal.signal(signo, lambda *_: None)
         signal.set_wakeup_fd(writer)
         if self.chain.handover is None:
-            show_names(self.spec.parents_names, self.work_dir)
             self._send_ready()
         else:
             self._reap()  # a stopped guest gets SIGHUP as soon as it is orphaned; that SIGCHLD came before the handler
@@ -256,7 +254,6 @@ class Subreaper:
             forks=request.forks,
             watched_fds=request.watched_fds,
             watched_memory=request.watched_memory,
-            lazy_pages=request.lazy_pages,
         )
 
     def _on_driver(self, running: Launch) -> None:

@@ -160,17 +160,6 @@ def remove_group(path: str, timeout_s: float) -> bool:
             time.sleep(_RETRY_S)
 
 
-def remove_unmanaged() -> None:
-    """Under systemd, remove the group that earlier releases made beside the service, if it has no process left."""
-    if not systemd_scopes.has_systemd():
-        return
-    for path in find_groups(_UNMANAGED):
-        if os.path.dirname(path).endswith(".slice"):
-            for group in (os.path.join(path, _SHIMS), path):
-                with contextlib.suppress(OSError):  # shims or guests of that release still run in it
-                    os.rmdir(group)
-
-
 def write_file(group: str, name: str, value: object) -> None:
     """Write one of a group's files.  Raises OSError."""
     with open(os.path.join(group, name), "w", encoding="ascii") as file:

@@ -13,7 +13,7 @@ import signal
 import time
 
 from migrated.linux.cgroup_limits import PREFIX as _JAIL_PREFIX
-from migrated.linux.cgroups import find_groups, groups_of, remove_group, remove_unmanaged, subgroups
+from migrated.linux.cgroups import find_groups, groups_of, remove_group, subgroups
 from migrated.linux.procfs import cgroup_paths
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 
@@ -112,7 +112,6 @@ def end(mid: str, timeout_s: float) -> bool:
         if os.path.basename(path).startswith(_PREFIX):
             GuestCgroup(path).kill_all()
     gone = [remove_group(path, timeout_s) for path in paths]
-    remove_unmanaged()
     return all(gone)
 
 

@@ -104,8 +104,8 @@ class Feature(enum.Enum):
     SOCKET_PASSRIGHTS = "socket-passrights"
     """6.16: a unix socket can refuse passed descriptors.
 
-    It matters only for a guest whose home runs release 0.1.0, and which therefore cannot be recalled.  Without it,
-    passing a descriptor to a process at home ends the connection instead of failing with EPERM.
+    It matters only if a call that passes a descriptor to a process at home was not held for a recall.  Without it, that
+    ends the connection instead of failing with EPERM.
     """
     RSEQ_FLAGS = "rseq-flags"
     """7.0: the area for restartable sequences has 33 bytes, and the kernel sets its flags when it is registered.

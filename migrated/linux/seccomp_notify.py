@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 
 from migrated.core import syscall_filter, syscall_table
 from migrated.core.fork_rules import intercepting_forks
-from migrated.core.syscall_rules import Recall, verdicts
 from migrated.linux import syscalls
 
 OPEN, OPENAT = 2, 257
@@ -31,7 +30,6 @@ QUEUE: Final = 129
 """rt_sigqueueinfo, which is sigqueue(3)."""
 FSTATFS: Final = 138
 EPOLL_CTL: Final = 233
-WATCH: Final = 254
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
 POLLS: Final = (7, 23, 232, 270, 271, 281, 441)
@@ -40,12 +38,6 @@ SEMAPHORE_PID: Final = syscall_table.SEMAPHORE_PID
 SENDMSG, SENDMMSG = 46, 307
 MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
 ARCH_PRCTL, MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 158, 240, 241, 322, 425
-RECALLING: Final = frozenset(
-    number
-    for number, (_, rule) in syscall_table.TABLE.items()
-    if any(isinstance(verdict, Recall) for verdict in verdicts(rule))
-)
-"""The listed system calls that cause a recall with at least some arguments."""
 FILTERS_OF_A_JAIL: Final = 1
 """The number of seccomp filters of a guest that has installed none itself."""
 NOTIFY: Final = syscall_filter.NOTIFY
@@ -84,22 +76,19 @@ def filter_program(
     stats: bool,
     polls: bool = False,
     is_at_home: bool = False,
-    may_exec: bool = True,
     forks: bool = False,
 ) -> bytes:
     """Build the filter.  With `stats` it intercepts STATS too, with `polls` POLLS, and with `forks` every fork.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
     threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
-    `may_exec`: see JailSpec.
     """
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
         syscall_table.LOCAL_OPTION: is_at_home,
     }
-    entries: syscall_filter.Entries = syscall_table.entry_for if may_exec else syscall_table.entry_without_exec_for
-    entries = intercepting_forks(entries) if forks else entries
+    entries = intercepting_forks(syscall_table.entry_for) if forks else syscall_table.entry_for
     return syscall_filter.compile_filter(
         members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home, entries=entries
     )

@@ -12,8 +12,6 @@ from pathlib import Path
 
 from omprotocol.log_lines import KeyValueFormatter
 
-FieldsFormatter = KeyValueFormatter
-
 
 def log_to_syslog(program: str) -> None:
     """Send this process's log to syslog (facility daemon) or to the file named by OPENMOSIX_SHIM_LOG."""

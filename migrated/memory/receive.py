@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
@@ -37,18 +36,9 @@ _WRITERS = 8
 """The most threads that write staged pages into a copy."""
 
 
-class Confinement(NamedTuple):
-    """The argument `jail` of `Memory.before_restore` in release 0.2.0.  It is ignored."""
-
-    hold: Callable[[], None]
-    limit_bytes: int | None
-
-
 class Memory:
     """The receiving side of a guest's memory transfer.  The methods are called in this order."""
 
-    fill: None = None
-    """A released name.  No copy runs before it has all its pages."""
     streamed_bytes = 0
     """After `received`, what the last pass has carried."""
 
@@ -61,7 +51,7 @@ class Memory:
         This may start threads, so the caller must have done all its forks.
         """
 
-    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
+    async def before_restore(self, images: Path, timeout_s: float) -> None:
         """Wait for the pages that the restore needs.  Raises MosixError, OSError, ValueError, TimeoutError."""
 
     async def received(self, pids: Mapping[int, int]) -> None:
@@ -85,7 +75,7 @@ class MemoryFromImages(Memory):
         """Whether the process that receives the pages has ended."""
         return self._receiver.ended()
 
-    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
+    async def before_restore(self, images: Path, timeout_s: float) -> None:
         """Wait until the page server has written all images."""
         if await self._receiver.wait(timeout_s) != 0:
             raise MosixError("pages-lost", "its memory did not arrive")
@@ -129,7 +119,7 @@ class StreamedMemory(Memory):
 
         self._receiving = _in_thread(receive)[1]
 
-    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
+    async def before_restore(self, images: Path, timeout_s: float) -> None:
         """Read the plan, free the stale pages, and complete the parent snapshot."""
         plan = self._plan = msgspec.msgpack.decode((images / PLAN_IMAGE).read_bytes(), type=MemoryPlan)
         snapshot = ParentSnapshot(images, plan.snapshot) if plan.snapshot else None

@@ -130,7 +130,7 @@ def load_algorithms() -> None:
 class PageStream:
     """One end of one transfer, as a context manager.  `purpose` tells apart the transfers that have the same secret.
 
-    `may_compress`: this end sends, and the other one knows compressed records.
+    `may_compress`: this end sends, and may compress records.
     """
 
     def __init__(self, secret: str, purpose: str, stall_s: int = STALL_S, *, may_compress: bool = False) -> None:

@@ -67,10 +67,10 @@ async def before_leaving_home(run_dir: Path) -> None:
         await until_mounted(run_dir)
 
 
-def mounted_for(run_dir: Path, at_home: str | None) -> str | None:
-    """The mount point to bind into a jail.  `at_home`: home's `recorded_mount_point`; release 0.2.0 sends none."""
+def mounted_for(run_dir: Path, at_home: str) -> str | None:
+    """The mount point to bind into a jail.  `at_home`: home's `recorded_mount_point`."""
     path = mounted_here(run_dir)
-    return path if at_home in (None, path) else None
+    return path if at_home == path else None
 
 
 def device_at(mount_point: str) -> int | None:

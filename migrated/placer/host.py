@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from migrated.core.compatibility import REVISION
 from migrated.core.lease import HomeLease
 from migrated.core.recall import Cause
 from migrated.home.dispatch import GuestFailed
@@ -96,7 +95,6 @@ class StandingHost:
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
-        self.sets_capabilities = False
         self._mfs = recorded_mount_point(Path(spec.run_dir))
         self.undo = UndoControl(Path(spec.state_dir), self._mfs)
         self._pages_lock = asyncio.Lock()
@@ -155,7 +153,7 @@ class StandingHost:
         return host
 
     async def _build(self) -> None:
-        spec, shared = self._spec, Prepare({}, [], revision=REVISION)
+        spec, shared = self._spec, Prepare({}, [])
         for side in PLACER_SIDES:
             side.describe_jail(shared, Path(spec.run_dir))
         names = os.uname().nodename, _DOMAIN_NAME.read_text().removesuffix("\n")
@@ -173,7 +171,6 @@ class StandingHost:
             raise GuestFailed(answer)
         if not isinstance(answer, JailBuilt):
             raise BadMessage(f"{type(answer).__name__} out of turn")
-        self.sets_capabilities = answer.sets_capabilities
         self.lease.answered(now())
         there, port = self._reservation.destination, self._reservation.ports.control
         self._link.survive_outages(partial(restore_link, self._link, there, port, spec.identity, self.lease, 0))

@@ -17,7 +17,6 @@ from typing import Final
 from migrated.catch.compilations import prints_only_diagnostics
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
-from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.recall import Cause
@@ -90,7 +89,7 @@ class JobAtHome:
         program = self._held.describe()
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
         order = StartJob(session.job, program, (0, 0), b"", may_fork=self._held.may_fork)
-        if self._is_watched:  # a host of c3951ee9 does not know `forks`, and recalls it before the first
+        if self._is_watched:
             order.may_fork, order.forks = False, STEP - 1  # a placeholder parent may take one PID
         start = JobStart(
             order, self._host.files, self._need_deputy, self._held.is_worker, lockers=self._host.lock_router.lockers
@@ -225,7 +224,6 @@ class JobAtHome:
             swap_bytes=home.description.usage.swap_bytes,
             run_delay_s=home.description.usage.run_delay_s,
             shim_pid=os.getpid(),
-            protocol=PROTOCOL,
             waiting=home.is_listed_as_waiting,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
@@ -248,7 +246,7 @@ def _schedule_points(home: JobState) -> None:
     A worker gives up that point with its first task, and so gets further ones as early as a moved worker does.
     """
     points = home.points
-    points.confirm(is_supported=True)
+    points.confirm()
     points.young_until_s = now() + YOUNG_S
     if points.schedule is not None and not home.placement.is_worker:
         points.schedule.postpone(now() + min(points.terms.interval_s, UNPROTECTED_S))

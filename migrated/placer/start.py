@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 from typing import Final
 
 from migrated.catch.description import ProgramStart
-from migrated.core.compatibility import REVISION
 from migrated.core.processor import AVX512
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
-from migrated.jail.parent_cmdline import read_names
-from migrated.linux.clock import now
 from migrated.linux.limits.shortage import check_spare_descriptors
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState
@@ -49,7 +45,7 @@ async def take_resources(home: JobState, session: HostSession, profile: ProgramP
             await home.relays.find_other_ends(home.description.survey)
         home.relays.take(home.description.survey)
         home.holding.enter(kind.holding() for kind in home.kinds)
-        prepare, move = Prepare({}, home.relays.specs(), revision=REVISION), Move(None, session)
+        prepare, move = Prepare({}, home.relays.specs()), Move(None, session)
         home.describe_processors(prepare, session)
         prepare.hides_avx512 = hides_avx512
         for kind in home.kinds:
@@ -62,14 +58,11 @@ async def take_resources(home: JobState, session: HostSession, profile: ProgramP
     for relay in home.relays.relays:
         if not relay.is_terminal:
             order.relayed |= {fd: relay.number for fd in relay.numbers[home.pid] if fd not in order.program.duplicates}
-    order.parents_names = _parents_names(order.program.ppid, order.program.owner.uid, int(now()))
     order.prepare = enclose(prepare)
 
 
 async def until_ready(home: JobState, session: HostSession, host: StandingHost, timeout_s: float) -> None:
     """Send the order, and wait until the program needs only Go.  Raises StaysHome."""
-    if home.placement.order.program.ambient_capabilities and not host.sets_capabilities:
-        raise StaysHome(NotPlaced.START_HOST_FAILED(node=host.node, error="its release would drop CAP_WAKE_ALARM"))
     try:
         async with asyncio.timeout(timeout_s):
             host.start(home.placement.order)
@@ -87,12 +80,6 @@ def reason_of(failed: Failed, node: int) -> Reason:
     codes = {member.code for member in NotPlaced}
     known = (reason for reason in failed.reasons if reason.code in codes)
     return next(known, NotPlaced.START_HOST_FAILED(node=node, error=failed.why))
-
-
-@functools.lru_cache(maxsize=8)
-def _parents_names(pid: int, uid: int, second: int) -> dict[str, bytes]:
-    """The jobs of a build have one parent, whose names are read once in each `second`."""
-    return read_names(pid, uid)
 
 
 def _facts_of(program: ProgramStart) -> ProcessStatus:

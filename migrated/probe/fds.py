@@ -11,7 +11,7 @@ import contextlib
 import os
 import resource
 import stat
-from collections.abc import Container, Iterable
+from collections.abc import Container
 
 import msgspec
 
@@ -125,13 +125,6 @@ def socket_links(pid: int, skipped: Container[int] = ()) -> dict[str, int]:
 def open_flags(pid: int, number: int | str) -> int:
     """The open(2) flags of a descriptor.  Raises OSError."""
     return int(fdinfo_field(pid, number, "flags"), 8)
-
-
-def has_directory_open(pids: Iterable[int]) -> bool:
-    """Whether one of these processes has a directory open, as during a directory walk.  The cwd does not count."""
-    with contextlib.suppress(ProcessVanished):
-        return any(entry.kind == "directory" for pid in pids for entry in read_descriptors(pid))
-    return False
 
 
 def external_name(key: str) -> str:

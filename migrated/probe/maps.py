@@ -131,11 +131,6 @@ def mapped_ids(pid: int) -> set[tuple[str, str]]:
     return set(re.findall(r" (\w+:\w+) (\d+) ", read_proc(pid, "maps").decode("latin-1")))
 
 
-def maps_any_of(pid: int, files: Iterable[tuple[str, str]]) -> bool:
-    """Whether the process maps one of `files`; see `mapped_among`."""
-    return bool(mapped_among(pid, files))
-
-
 def smaps_without(pid: int, starts: Container[int]) -> bytes:
     """The contents of /proc/PID/smaps without the mappings that start at these addresses.  Raises OSError."""
     entries = filter(None, _SMAPS_ENTRY.split(read_proc(pid, SMAPS)))

@@ -39,8 +39,7 @@ class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
     """The identity of a file that a process has open or mapped.
 
     `is_served`: it comes from home's file server.  `is_hosts`: it is one of the host's own files in a jail.
-    `version`: the size and modification time of a regular file.  `is_dfsa`: it is from a host's copy of a directory,
-    which only a jail of an earlier release has.
+    `version`: the size and modification time of a regular file.
     """
 
     path: bytes
@@ -51,7 +50,6 @@ class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
     is_served: bool = False
     is_hosts: bool = False
     version: tuple[int, int] | None = None
-    is_dfsa: bool = False
 
 
 class _Listed(msgspec.Struct, frozen=True, array_like=True):
@@ -96,10 +94,8 @@ def without_descriptors(images: dict[str, bytes], numbers: Collection[int]) -> d
 def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None) -> None:
     """Raise MosixError unless the restored copies have the listed files.  Arguments as for `list_files`.
 
-    Images dumped by an earlier release have no list, and pass.  Also raises OSError, KeyError, ValueError.
+    Also raises OSError, KeyError, ValueError.
     """
-    if not (images_dir / IMAGE).exists():
-        return
     for inner, listed in msgspec.msgpack.decode((images_dir / IMAGE).read_bytes(), type=dict[int, _Listed]).items():
         copies = _opened(pids[inner], served_jail)
         doubtful = {}
@@ -131,8 +127,6 @@ def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
         return original.path.endswith(_DELETED) and (copy.is_served or copy.uid in (original.uid, uid))
     if (original.path + b"/").startswith(_NODE_LOCAL) and not original.path.startswith(b"/dev/shm/"):
         return original.path == copy.path
-    if original.is_dfsa and original.version not in (None, copy.version):  # replaced by an upgrade
-        return False
     return (original.is_hosts or copy.is_hosts) and original.path == copy.path and is_alike
 
 

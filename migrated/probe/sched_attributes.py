@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.core.affinity import asked_for, granted
+from migrated.core.affinity import asked_for
 from migrated.linux import syscalls
 from migrated.linux.procfs import innermost_id, read_proc
 from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
@@ -115,19 +115,11 @@ def write_attributes(wanted: Mapping[int, Attributes]) -> None:
         change_attributes(tid, restored_by_criu, one)
 
 
-def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
-    """Give the threads of these processes the current attributes of their bodies.  The caller is root.
-
-    `processors`: the host's number of processors, or 0 if it reports affinities as they were asked for.  A host of
-    release 0.2.0 does not, so a thread keeps its affinity at home if its body's is merely that one restricted to those.
-    """
+def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes]) -> None:
+    """Give the threads of these processes the current attributes of their bodies.  The caller is root."""
     present = read_attributes(pids)
     for tid in present.keys() | bodies.keys():
-        own, body = present.get(tid, Attributes()), bodies.get(tid, Attributes())
-        there = set(range(processors))
-        if there and granted(own.processors, there) == granted(body.processors, there):
-            body = msgspec.structs.replace(body, processors=own.processors)
-        change_attributes(tid, own, body)
+        change_attributes(tid, present.get(tid, Attributes()), bodies.get(tid, Attributes()))
 
 
 def change_attributes(tid: int, present: Attributes, wanted: Attributes) -> None:

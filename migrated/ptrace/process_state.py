@@ -36,7 +36,7 @@ class ThreadState(msgspec.Struct, array_like=True):
     death_signal: int
     personality: int
     nice: int
-    xsave_layout: tuple[tuple[int, int, int], ...] = ()  # of `xstate`; release 0.2.0 sends none
+    xsave_layout: tuple[tuple[int, int, int], ...] = ()  # of `xstate`
 
 
 class TimerDescriptor(msgspec.Struct, array_like=True):
@@ -136,8 +136,7 @@ class BodyState(msgspec.Struct):
 
     `filters`: the largest number of seccomp filters of any thread. `confined`: descriptions of the restrictions it has
     put on itself. `ceilings`: the hard limits of its host, by RLIMIT_ number. `stop_signal`: the signal that stopped
-    it, or 0. `vdso`: the content of its vdso; empty from an older release, which sends only the SHA-256 in
-    `vdso_digest`.
+    it, or 0. `vdso`: the content of its vdso.
 
     `kin` (by PID, zombies included) and `forked` are set for the root only, and describe the whole tree.
     """
@@ -145,7 +144,6 @@ class BodyState(msgspec.Struct):
     pid: int
     threads: list[ThreadState]
     mappings: list[Mapping]
-    vdso_digest: bytes
     brk: int
     actions: dict[int, bytes]
     interval_timers: list[bytes]
@@ -168,8 +166,9 @@ class BodyState(msgspec.Struct):
     wishes: MemorySettings = MemorySettings()
     vdso: bytes = b""
     forked: ForkedMemory = ForkedMemory()
-    root: str = ""
-    """Empty from a host of an earlier release, which gives the paths of a process relative to its root."""
+    root: str = "/"
+    vdso_digest: bytes = b""
+    """Only a home shim of PREVIOUS_PROTOCOL reads it."""
 
 
 _DECODER = msgspec.msgpack.Decoder(BodyState)

@@ -20,7 +20,7 @@ from migrated.relay.reopen import read_nonblocking, reopen_nonblocking
 from migrated.wire.messages import Message
 
 WINDOW_BYTES = 128 << 10
-"""The window of a terminal, and of every relay in the first release."""
+"""The window of a terminal."""
 BULK_WINDOW_BYTES = 256 << 10
 """The window of a pipe or socket."""
 _BULK_WRITE_BYTES = 32 << 10

@@ -90,10 +90,6 @@ class SocketSource(Source):
         super().close()
         self._sock.detach()
 
-    def disable_recall(self) -> None:
-        """Let a message that passes descriptors end the connection.  Kept for callers of release 0.2.0."""
-        self._call_home = None
-
     def _may_read(self) -> bool:
         """Descriptors must be written before more is read, or they would pile up in the other shim."""
         self._has_passed &= self._in_flight > 0

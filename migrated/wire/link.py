@@ -15,7 +15,6 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any
 
-from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.sync_points import Synchronize, SyncScope
@@ -76,7 +75,6 @@ class Link(MessageLink):
         self.bytes_received = 0
         self.received = 0
         """The number of messages received, not counting acknowledgements."""
-        self._acknowledges = hello.protocol != FIRST_PROTOCOL
         self._unacknowledged: deque[bytes] = deque()
         self._unacknowledged_bytes = 0
         self._acknowledged = 0
@@ -106,8 +104,8 @@ class Link(MessageLink):
         return self._connection.unsent_bytes + waiting_bytes > _FULL_BYTES
 
     def survive_outages(self, recover: Recover) -> None:
-        """From now on, wait for a reconnection when the connection breaks, if the peer's protocol supports it."""
-        if self._acknowledges and not self.is_closed:
+        """From now on, wait for a reconnection when the connection breaks."""
+        if not self.is_closed:
             self._recover = recover
             notice_outages(self._connection.socket)
 
@@ -251,9 +249,8 @@ class Link(MessageLink):
         self._changed.set()
 
     def _write(self, frame: bytes) -> None:
-        if self._acknowledges:
-            self._unacknowledged.append(frame)
-            self._unacknowledged_bytes += len(frame)
+        self._unacknowledged.append(frame)
+        self._unacknowledged_bytes += len(frame)
         if not self._is_interrupted:
             self._connection.write(frame)
 
@@ -299,7 +296,7 @@ class Link(MessageLink):
         self.received += 1
         self.bytes_received += len(body)
         is_request = isinstance(message, AckRequest)
-        if is_request or (self._acknowledges and self.bytes_received >= self._acknowledge_at_bytes):
+        if is_request or self.bytes_received >= self._acknowledge_at_bytes:
             self._acknowledge_at_bytes = self.bytes_received + _ACKNOWLEDGED_BYTES
             self._connection.write(pack(Received(self.received)))
         return None if is_request else message

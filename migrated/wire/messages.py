@@ -3,8 +3,8 @@
 A resource kind defines its own messages and sections in its folder.  The host is trusted with its guest and nothing
 else: every field that reaches the kernel at home is checked where it is used.  Pure.
 
-A home shim of release 0.1.0 can meet a guest shim of this one.  So tags and field names never change, and a new field
-needs a default.
+A home shim of the previous release can meet a local guest's shim of this one.  So a release keeps the tags and field
+names of the previous one, and a new field needs a default.
 """
 
 from __future__ import annotations
@@ -14,8 +14,7 @@ from typing import Any, ClassVar, TypedDict, TypeVar, cast
 
 import msgspec
 
-from migrated.core.compatibility import FIRST_PROTOCOL
-from migrated.core.reasons.released import causes_of
+from migrated.core.compatibility import PROTOCOL
 from migrated.linux.cgroup_limits import JobLimits
 from migrated.probe.sched_attributes import Attributes, SchedulerSettings
 from migrated.wire.relay_spec import RelaySpec
@@ -100,7 +99,7 @@ class Hello(Message, tag="Hello"):
 
     migration_id: str
     token: str
-    protocol: int = FIRST_PROTOCOL
+    protocol: int = PROTOCOL
 
 
 class JailFacts(TypedDict, total=False):
@@ -117,7 +116,6 @@ class JailFacts(TypedDict, total=False):
     gid: int
     groups: list[int]
     hostname: str
-    parents_names: dict[str, bytes]
     start_ticks: dict[int, int]
     personality: int
     ctty: bool
@@ -128,7 +126,6 @@ class JailFacts(TypedDict, total=False):
     children_until: int
     limits: JobLimits
     has_ipv6: bool
-    may_exec: bool
     clocks_ns: tuple[int, int]
     """Home's CLOCK_MONOTONIC and CLOCK_BOOTTIME."""
     mfs_at_home: str
@@ -138,7 +135,7 @@ class Prepare(Sectioned, tag="Prepare"):
     """From home: build a jail for this process while it is being dumped.
 
     `members`: the descendants that have deputies; `attributes`: by thread, the scheduling state that CRIU's images
-    lack; `revision`: see `core.compatibility.REVISION`.  `is_traced`: the tree has run on a processor of another kind;
+    lack.  `is_traced`: the tree has run on a processor of another kind;
     `had_other_layout`: on one with other registers.  `hides_avx512`: a placed program is not to use it.
     """
 
@@ -146,7 +143,6 @@ class Prepare(Sectioned, tag="Prepare"):
     relays: list[RelaySpec]
     members: list[int] = []
     attributes: dict[int, Attributes] = {}
-    revision: int = 0
     is_traced: bool = False
     had_other_layout: bool = False
     hides_avx512: bool = False
@@ -162,12 +158,12 @@ class ImageFiles(Message, tag="Images"):
 class AtBarrier(Message, tag="AtGate"):
     """From the host: the copy is complete, and waits at the post-restore barrier without having run.
 
-    `streamed_bytes`: what the last pass of the page stream has carried.  `revision`: see
-    `core.compatibility.REVISION`; hosts send it from revision 8 on.
+    `streamed_bytes`: what the last pass of the page stream has carried.
     """
 
     streamed_bytes: int = 0
-    revision: int = 0
+    revision: int = 10
+    """Only a home shim of PREVIOUS_PROTOCOL reads it."""
 
 
 class Go(Message, tag="Go"):
@@ -179,9 +175,7 @@ class Go(Message, tag="Go"):
 
 
 class Running(Message, tag="Running"):
-    """From the host: the copy runs.  `revision`: see `core.compatibility.REVISION`."""
-
-    revision: int = 0
+    """From the host: the copy runs."""
 
 
 class Refuse(Message, tag="Refuse"):
@@ -195,11 +189,11 @@ class Finish(Message, tag="Finish"):
 class Failed(Message, tag="Failed"):
     """From the host: home's request has failed, and the body is as it was before.
 
-    `causes`: see `Reason.to_wire`; None from a host of release 0.2.0.
+    `causes`: see `Reason.to_wire`.
     """
 
     why: str
-    causes: list[dict[str, Any]] | None = None
+    causes: list[dict[str, Any]] = []
 
     @classmethod
     def by(cls, error: BaseException, why: str) -> Failed:
@@ -208,7 +202,7 @@ class Failed(Message, tag="Failed"):
 
     @property
     def reasons(self) -> list[Reason]:
-        return causes_of(self.why) if self.causes is None else [Reason.from_wire(cause) for cause in self.causes]
+        return [Reason.from_wire(cause) for cause in self.causes]
 
 
 class LeaseRequest(Message, tag="LeaseAsked"):
@@ -338,7 +332,7 @@ class Captured(Sectioned, tag="Captured"):
     """From the host: the encoded BodyState of the root, and in `members` those of its living descendants.
 
     `unread`: by relay, the input that the tree has not read; `links`: by relay, what /proc/PID/fd shows for it;
-    `offsets`: by descriptor of the root; `zombies`: PID -> wait status; `processors`: see `sync_attributes`.
+    `offsets`: by descriptor of the root; `zombies`: PID -> wait status.
     """
 
     state: bytes
@@ -348,7 +342,8 @@ class Captured(Sectioned, tag="Captured"):
     members: list[bytes] = []
     zombies: dict[int, int] = {}
     attributes: dict[int, Attributes] = {}
-    processors: int = 1
+    processors: int = 0
+    """Only a home shim of PREVIOUS_PROTOCOL reads it."""
 
 
 class CapturedPart(Message, tag="CapturedPart"):

@@ -52,8 +52,7 @@ class Reservation(msgspec.Struct, frozen=True):
     """An accepted offer: a guest shim waits 30 seconds for a connection that sends `hello`.
 
     `streamed`: the memory goes by the page stream (`migrated.memory.stream`) and not through CRIU's images.
-    `may_precopy`: rounds of pre-copy may come first.  `takes_offers`: the page stream may have offers.
-    `may_compress`: it may have compressed records.
+    `may_precopy`: rounds of pre-copy may come first.  `may_compress`: the page stream may have compressed records.
     """
 
     destination: Destination
@@ -62,5 +61,4 @@ class Reservation(msgspec.Struct, frozen=True):
     root: str
     streamed: bool
     may_precopy: bool = False
-    takes_offers: bool = False
     may_compress: bool = False

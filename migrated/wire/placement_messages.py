@@ -28,7 +28,7 @@ class BuildJail(Message, tag="BuildJail"):
     """From home, first of all.  `clocks_ns`, `mfs_at_home`: see JailFacts; `lease_s`, `grace_s`: see Go.
 
     `prepare`: an enclosed Prepare with the sections that are the same for all jobs.  `for_compilers`: build a compiler
-    jail; an older host builds an ordinary one.  `temporaries`: a symbolic link to HOMES_TMP, alone in its directory.
+    jail.  `temporaries`: a symbolic link to HOMES_TMP, alone in its directory.
     """
 
     hostname: str
@@ -43,9 +43,7 @@ class BuildJail(Message, tag="BuildJail"):
 
 
 class JailBuilt(Message, tag="JailBuilt"):
-    """From the host: jobs can start.  Hosts up to release e5507c1e ignore the capabilities in a ProgramStart."""
-
-    sets_capabilities: bool = False
+    """From the host: jobs can start."""
 
 
 class StartJob(Message, tag="StartJob"):
@@ -64,7 +62,6 @@ class StartJob(Message, tag="StartJob"):
     prepare: bytes
     relayed: dict[int, int] = msgspec.field(default_factory=dict)
     inherited: dict[int, int] = msgspec.field(default_factory=dict)
-    parents_names: dict[str, bytes] = msgspec.field(default_factory=dict)
     tty_index: int | None = None
     may_fork: bool = True
     forks: int = 0

@@ -42,9 +42,6 @@ class RecallDeclined(Message, tag="RecallDeclined"):
 
 
 class FreezePending(Message, tag="FreezePending"):
-    """From the host, repeatedly: a thread that is blocked in the kernel delays the freeze, and will run no further.
-
-    A home shim of release 0.2.0 does not know this message.
-    """
+    """From the host, repeatedly: a thread that is blocked in the kernel delays the freeze, and will run no further."""
 
     is_effect = False

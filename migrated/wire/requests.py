@@ -11,7 +11,6 @@ from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import msgspec
 
-from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lock_use import LockUse
 from migrated.core.processor import Processor
@@ -73,11 +72,11 @@ class StatusRequest(msgspec.Struct, frozen=True, tag_field="op", tag="status"):
 
 
 class CancelRequest(msgspec.Struct, frozen=True, tag_field="op", tag="cancel"):
-    """Call off the move in progress, unless it has committed.  The result is NoResult.  Unknown to release 0.1.0."""
+    """Call off the move in progress, unless it has committed.  The result is NoResult."""
 
 
 class ShutOutRequest(msgspec.Struct, frozen=True, tag_field="op", tag="shut-out"):
-    """Treat these hosts as lost, at once.  The result is NoResult.  Unknown to releases 0.1.0 and 0.2.0.
+    """Treat these hosts as lost, at once.  The result is NoResult.
 
     `nodes`: their numbers, for a host whose node ID is not known.
     """
@@ -161,7 +160,7 @@ class ShimStatus(msgspec.Struct):
 
     `node` is 0 before the first commit.  `members`: as in MoveReport.  `member_uses`: the CPU seconds and resident
     bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
-    `kept_for_s`: see HomeLease; None from a shim of an earlier release.  `outlook`: if its host were lost.
+    `kept_for_s`: see HomeLease.  `outlook`: if its host were lost.
     `locks`: None unless it shares semaphores with processes at home.  `failed_recall`: the sentence about a recall
     for which it waits.  `serving_s`: from a placer, a clock of the CPU time that it spends on each of its jobs.
     `tree_bytes`: as in UsageReport.
@@ -173,7 +172,6 @@ class ShimStatus(msgspec.Struct):
     moves: int
     members: dict[int, int]
     shim_pid: int
-    protocol: int = FIRST_PROTOCOL
     pid: int = 0
     address: str = ""
     command: str = ""

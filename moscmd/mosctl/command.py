@@ -15,10 +15,9 @@ from moscmd.mosctl.nodes import nodes
 from moscmd.mosctl.nproc import nproc
 from moscmd.mosctl.queries import getdecay, gettune, getyard, query, whois
 from moscmd.mosctl.report import report
-from moscmd.mosctl.request import node_number
 from moscmd.mosctl.setters import setdecay, setspeed, setyard
 from moscmd.mosctl.switches import evacuate, start, switch, undrain
-from moscmd.node_argument import FORMS
+from moscmd.node_argument import FORMS, node_number
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from moscmd.command import print_json, printable
-from moscmd.mosctl.request import QUERY_S, node_number, whole_number
+from moscmd.mosctl.request import QUERY_S, whole_number
+from moscmd.node_argument import node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.recovery_notices import NEEDS_CONSENT

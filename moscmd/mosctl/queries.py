@@ -11,7 +11,8 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl.processor_speeds import nearest
-from moscmd.mosctl.request import admin_request, ask_problems, facts_of, node_number, problems_of_nodes
+from moscmd.mosctl.request import admin_request, ask_problems, facts_of, problems_of_nodes
+from moscmd.node_argument import node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.node_names import parse_number

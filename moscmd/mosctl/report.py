@@ -126,8 +126,8 @@ def _sum(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     for row in rows:
         failures.update(row["failures"])
     cpu_s = round(sum(row["cpu_s"] for row in rows), 2)
-    newer = {name: sum(row.get(name, 0) for row in rows) for name in ("placed", "recovered", "lost")}  # than 0.2.0
-    return {"moves": sum(row["moves"] for row in rows), "failures": dict(failures), "cpu_s": cpu_s, **newer}
+    counts = {name: sum(row[name] for row in rows) for name in ("placed", "recovered", "lost")}
+    return {"moves": sum(row["moves"] for row in rows), "failures": dict(failures), "cpu_s": cpu_s, **counts}
 
 
 def _cells(counts: Mapping[str, Any]) -> tuple[str, str, str]:

@@ -9,8 +9,6 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from moscmd.node_argument import MAX_NODE as MAX_NODE
-from moscmd.node_argument import node_number as node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
@@ -48,12 +46,7 @@ def ask_problems(*, for_caller: bool = False) -> dict[str, Any]:
 
     `for_caller`: include what concerns only the caller's processes, which takes a request to each node.
     """
-    try:
-        return request("node.problems", {"for_caller": for_caller}, timeout_s=QUERY_S)
-    except MosixError as error:
-        if error.code != "unknown-verb":
-            raise
-        return {"node": 0, "problems": {}}
+    return request("node.problems", {"for_caller": for_caller}, timeout_s=QUERY_S)
 
 
 def problems_of_nodes() -> dict[int, str]:

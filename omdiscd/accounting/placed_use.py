@@ -50,7 +50,7 @@ class PlacedUse:
         """Do nothing: this service has no background work."""
 
     async def on_hosts(self, hosts: Collection[int]) -> dict[int, tuple[float, int]]:
-        """CPU seconds and resident bytes by PID, without the jobs of a host that is silent or of an earlier release."""
+        """CPU seconds and resident bytes by PID, without the jobs of a host that is silent."""
         found: dict[int, tuple[float, int]] = {}
         slots = asyncio.Semaphore(ASKED_AT_ONCE)
 

@@ -157,8 +157,7 @@ class Accounting:
                 try:
                     found[str(node)] = await self._counts_of(node)
                 except MosixError as error:
-                    is_older = error.code == "unknown-verb"
-                    missing[str(node)] = "Its release of openMosix keeps no counts." if is_older else error.message
+                    missing[str(node)] = error.message
 
         async with asyncio.TaskGroup() as tasks:
             for node in {self._node.number, *(number for number, _address in self._node.nodes())}:

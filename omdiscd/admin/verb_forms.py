@@ -16,7 +16,7 @@ class SettingsResult(TypedDict):
     node: int
     settings: Annotated[AdminSettings, "those in force; here `speed` is never null"]
     measured_speed: int
-    lent: NotRequired[Annotated[bool, "as in `balancing.lending`; absent from a node of an earlier release"]]
+    lent: NotRequired[Annotated[bool, "as in `balancing.lending`"]]
     owner_active: NotRequired[Annotated[bool, "likewise"]]
 
 

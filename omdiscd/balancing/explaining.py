@@ -13,7 +13,6 @@ import msgspec
 
 from balancer.node import BalancerCore
 from balancer.pauses import PAUSED
-from balancer.reasons import NotMoved
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.facts import ProcessFactsOfHere
@@ -31,7 +30,6 @@ from omprotocol.timeouts import scaled
 PEER_VERB = "explain-guest"
 ANSWER_S = scaled(5.0)
 _WHILE_RECALLED = "It goes on by itself when that obstacle is gone."
-_NOT_AUTOMATIC = NotMoved.NOT_AUTOMATIC()
 
 
 class Explained(msgspec.Struct, frozen=True):
@@ -54,22 +52,15 @@ class Explaining:
         core: BalancerCore,
         node: ThisNode,
         migration: Migration,
-        facts: ProcessFactsOfHere | bool | None = None,
-        why_off: Callable[[], str] | None = None,
-        *,
-        is_automatic: bool = True,
+        facts: ProcessFactsOfHere,
+        why_off: Callable[[], str],
     ) -> None:
-        """`why_off` returns why automatic migration is off, for any reason other than the `stay` switch.
-
-        Callers of release 0.1.0 give `is_automatic` in place of `facts` and `why_off`, by name or by position.
-        """
-        if isinstance(facts, bool):
-            is_automatic = facts
+        """`why_off` returns why automatic migration is off, for any reason other than the `stay` switch."""
         self._core = core
         self._node = node
         self._migration = migration
-        self._facts = None if isinstance(facts, bool) else facts
-        self._why_off = why_off or (lambda: "" if is_automatic else _NOT_AUTOMATIC)
+        self._facts = facts
+        self._why_off = why_off
         self.explain_start: Callable[[int], list[str]] = lambda _pid: []
         """Returns the lines on where a process's program was started."""
 
@@ -126,7 +117,7 @@ class Explaining:
     def _surveyed_for(self, pid: int) -> int:
         """The process whose obstacles count: the root of its subtree, unless that is a guest."""
         root = self._core.processes.root_of(pid)
-        return pid if self._facts is not None and self._facts.is_guest(root) else root
+        return pid if self._facts.is_guest(root) else root
 
     def _explain_local(self, pid: int, node: int | None, reasons: Sequence[str] = ()) -> Explained:
         now = time.monotonic()
@@ -137,7 +128,7 @@ class Explaining:
                 pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms, enc_hook=as_text), PAUSED
             )
         obstacles, cure = list[str](), ""
-        if self._facts is not None and pid not in self._core.departures:
+        if pid not in self._core.departures:
             obstacles, cure = self._facts.obstacles(self._surveyed_for(pid), now, reasons)
         reason = "; ".join(filter(None, (*obstacles, self._why_off())))
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary

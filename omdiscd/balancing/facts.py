@@ -59,8 +59,6 @@ from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
 from omprotocol.reason import NO_REASON
 
-REASONS_FOR_S, MAX_SURVEYS, NOT_SURVEYED = surveys.REASONS_FOR_S, surveys.MAX_SURVEYS, surveys.NOT_SURVEYED
-"""Public under these names since 0.1.0."""
 REFUSED_FOR_S = 30.0
 ARRIVING_S = 5.0
 ACTIVE = 0.02
@@ -69,9 +67,6 @@ LINKED_AFTER_S = 0.3
 """The channels of a younger process are read only if it may be moved: most such processes soon end."""
 PAUSED_BYTES = 16 << 20
 """A smaller process is not surveyed early for want of memory."""
-YOUNG_S, IMPORTS_S, STARTING_WORKER = vetoes.YOUNG_S, vetoes.IMPORTS_S, vetoes.STARTING_WORKER
-"""Public under these names since 0.2.0, as is the next."""
-IsTooShort = vetoes.IsTooShort
 CHILD_OF_GUEST = NotMoved.CHILD_OF_GUEST()
 
 
@@ -155,7 +150,7 @@ class ProcessFactsOfHere:
         now: float,
         own_node: int,
         members: Collection[int],
-        is_too_short: IsTooShort | None = None,
+        is_too_short: vetoes.IsTooShort | None = None,
         *,
         is_running_out: bool = False,
         largest_share: float = math.inf,

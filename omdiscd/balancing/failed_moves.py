@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from balancer.reasons import NotMoved
-from migrated.core.reasons.released import causes_of
 from migrated.core.reasons.staying import TRANSIENT
 from migrated.core.refusals import listed
 from omprotocol.reason import Reason
@@ -71,4 +70,4 @@ class FailedMoves:
 
 
 def _causes(reason: str) -> list[Reason]:
-    return [reason] if isinstance(reason, Reason) else causes_of(reason)
+    return [reason] if isinstance(reason, Reason) else []

@@ -10,7 +10,6 @@ from balancer.events import VectorReceived
 from balancer.load_fields import encode_extension, with_extension
 from balancer.node import BalancerCore
 from balancer.vector import Aged, LoadEntry, VectorError, decode, encode
-from omdiscd.core.gossip_payload import ExtendedPayload
 from omdiscd.wire.messages import EXTENDED_LIMIT_BYTES
 
 MAX_BYTES = 1300
@@ -20,7 +19,7 @@ NEWS_MEMORY = 0.02
 """The same for free memory, as a fraction of the total."""
 
 
-class LoadGossip(ExtendedPayload):
+class LoadGossip:
     """A `GossipPayload` for a `BalancerCore`. `deliver` gets received vectors; `flags` are added to our entry."""
 
     def __init__(

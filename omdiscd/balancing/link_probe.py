@@ -1,7 +1,6 @@
 """Measures the link to a peer, by sending it a padded request and asking the kernel how that went.
 
-The kernel times the packets, so the result hardly depends on how busy the two daemons are.  The answer does not matter:
-an earlier release reads the whole request before it refuses the verb.
+The kernel times the packets, so the result hardly depends on how busy the two daemons are.
 Source of the fields: struct tcp_info in include/uapi/linux/tcp.h.
 """
 

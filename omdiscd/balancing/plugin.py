@@ -18,7 +18,6 @@ from typing import Any
 
 import msgspec
 
-from balancer import node as node_core
 from balancer.candidates import LOCKED
 from balancer.decay import DecayRates
 from balancer.events import (
@@ -81,8 +80,6 @@ from omprotocol.timeouts import scaled
 log = logging.getLogger(__name__)
 TICK_S = 1.0
 LOOKS_PER_TICK = 4
-NEW_CROWD_S = node_core.NEW_CROWD_S
-"""Public under this name since 0.1.0."""
 SUCCESSOR_S = 0.02
 """The delay of a tick after an exit, in which make or xargs starts the next job."""
 SLOWEST_PACE = 5

@@ -102,7 +102,7 @@ class Reservations:
         try:
             answer = await self._node.call_peer(host, VERB, {"bytes": need_bytes}, _ANSWER_S)
             self._core.peers.tell_memory(host, whole(answer, "free_bytes"), time.monotonic() + PACE.of(2 * _EVERY_S))
-        except MosixError as error:  # earlier releases lack the verb
+        except MosixError as error:
             log.debug("memory.not_reserved", extra={"node": host, "why": error.message})
 
     async def _reserve_for_placed(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:

@@ -31,8 +31,3 @@ def own_status(settings: AdminSettings) -> int:
     if settings.drain:
         bits |= BLOCK
     return bits
-
-
-def status_words(bits: int) -> list[str]:
-    """`up` or `down`, then the switches that are on, in the order of `mosctl status`."""
-    return ["up" if bits & UP else "down", *(name for name, bit in _FLAGS if bits & bit)]

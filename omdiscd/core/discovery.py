@@ -16,7 +16,6 @@ from omdiscd.core.claim import Claim, ClaimState
 from omdiscd.core.digest import Hearsay
 from omdiscd.core.effects import Effect, Send
 from omdiscd.core.failure_detector import FailureDetector
-from omdiscd.core.gossip_payload import hand_over
 from omdiscd.core.member import Member, MemberState, Timings
 from omdiscd.core.replay_window import ReplayWindow
 from omdiscd.core.rivalry import Rivalry
@@ -147,10 +146,10 @@ class Discovery:
         match message:
             case Pulse():
                 self._update_claim(member, message.incarnation, message.active_ms, now)
-                hand_over(self.speech.payload, member.node, message.payload, message.extension, now)
+                self.speech.payload.absorb(member.node, message.payload, now, message.extension)
             case GossipMessage():
                 self._update_claim(member, message.incarnation, message.active_ms, now)
-                hand_over(self.speech.payload, member.node, message.payload, message.extension, now)
+                self.speech.payload.absorb(member.node, message.payload, now, message.extension)
                 if message.wants_answer and self.claim.state is ClaimState.ACTIVE:
                     self.speech.gossip_to(member.node, source.address, source.port, False, now)
             case Digest():

@@ -15,7 +15,7 @@ import msgspec
 from omdiscd.core.claim import Claim, ClaimState
 from omdiscd.core.digest import Hearsay
 from omdiscd.core.effects import Effect, Multicast, Send
-from omdiscd.core.gossip_payload import GossipPayload, NoPayload, extension_of
+from omdiscd.core.gossip_payload import GossipPayload, NoPayload
 from omdiscd.core.member import Member, Timings
 from omdiscd.core.roster import Roster
 from omdiscd.wire.messages import INCARNATION_MAX, Announce, Digest, GossipMessage, Leave, MembershipMessage, Pulse
@@ -130,9 +130,7 @@ class Speech:
         payload = self.payload.encode_vector(now)
         if payload or not self._channels.is_broad:
             active_ms = self._claim.active_ms(now)
-            message = GossipMessage(
-                node, wants_answer, self.incarnation, active_ms, payload, extension_of(self.payload)
-            )
+            message = GossipMessage(node, wants_answer, self.incarnation, active_ms, payload, self.payload.extension())
             self._out.append(Send(address, port, message))
 
     def digest_to(self, node: int, address: int, port: int, wants_answer: bool, now: float) -> None:
@@ -180,7 +178,7 @@ class Speech:
 
     def _pulse(self, now: float) -> None:
         payload = self.payload.encode_own(now)
-        pulse = Pulse(self.incarnation, self._claim.active_ms(now), payload, extension_of(self.payload))
+        pulse = Pulse(self.incarnation, self._claim.active_ms(now), payload, self.payload.extension())
         self._multicast("gossip", pulse)
 
     def _partners(self) -> list[Member]:

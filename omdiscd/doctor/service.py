@@ -198,7 +198,7 @@ class Doctor:
             return [await check_absent(self._node, node, address)]
         findings = [
             Finding("key", "ok", "the same"),  # otherwise its datagrams would not decrypt
-            *verdicts.compatibility(__version__, own, _release_of(member), theirs, self._migration.obstacle_to(node)),
+            *verdicts.compatibility(__version__, own, member.version, theirs, self._migration.obstacle_to(node)),
         ]
         try:
             return findings + await self._network(member, users)
@@ -206,8 +206,6 @@ class Doctor:
             cure = f"open TCP {member.peer_port} in the firewall there"
             return [*findings, Finding("tcp", "failed", f"{error.message.rstrip('.')}; {cure}")]
         except MosixError as error:
-            if error.code == "unknown-verb":
-                return [*findings, Finding("tcp", "skipped", "its release has no network checks")]
             return [*findings, Finding("tcp", "failed", error.message)]
 
     async def _network(self, member: MemberView, users: verdicts.UserNames) -> list[Finding]:
@@ -256,8 +254,3 @@ class Doctor:
 def _ordinary_users() -> verdicts.UserNames:
     """Blocks on the name service."""
     return [(uid, name[:64]) for uid, name in ordinary_users()][: verdicts.USERS_MAX]
-
-
-def _release_of(member: MemberView) -> str:
-    """Two releases call themselves 0.2.0.  Only the later one has a node ID."""
-    return "0.2.0 (c3951ee9)" if member.version == "0.2.0" and member.node_id else member.version

@@ -69,7 +69,7 @@ def _processors(own: Profile, theirs: Profile, obstacle: str) -> Finding:
         placed = "any program" if own.processor.has_avx512 else "compilers"
         return Finding("processor", "skipped", f"{obstacle}; {placed} of this node can be started there")
     if obstacle and not (own.catches_sigill and theirs.catches_sigill):
-        return Finding("processor", "failed", f"{obstacle}; or upgrade both nodes, and leave unequal_processors on")
+        return Finding("processor", "failed", f"{obstacle}; or leave unequal_processors on at both nodes")
     if obstacle:
         return Finding("processor", "failed", obstacle)
     lacks = {"it": lacking(theirs.processor, own.processor), "this node": lacking(own.processor, theirs.processor)}

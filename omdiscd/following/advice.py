@@ -25,13 +25,11 @@ _UNSHARED: Final = (
     "as ordinary data, and return results through the pool or a pipe. Count progress in the parent, as results "
     "arrive, instead of in a Value."
 )
-_UPGRADE: Final = "Ask an administrator to upgrade openMosix on all nodes."
 
 _AFTER_RECALL: Final = {
     Cause.MAPPING: _OWN_COPY,
     Cause.MAPPED: _OWN_COPY,
     Cause.SHARED_MEMORY: _UNSHARED,
-    Cause.SHARED_VALUES: _UNSHARED,
     Cause.RECORD_LOCK: _AFTER_THE_RUNS,
     Cause.IO_URING: "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring.",
     Cause.COMMAND: "Run that command before the job, and pass its result on.",
@@ -46,8 +44,6 @@ _AFTER_RECALL: Final = {
     Cause.EXECUTED: "Run that file only after the job that writes it has ended.",
     Cause.MOUNTS: PASSING,
     Cause.NEXT_COMMAND: NEXT_LEAVES,
-    Cause.NO_POINT: _UPGRADE,
-    Cause.NEW_TERMINAL: _UPGRADE,
 }
 _NOT_PLACED: Final = {
     NotPlaced.START_ONLY_LINKS: NOT_NEEDED,

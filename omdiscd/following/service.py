@@ -25,8 +25,8 @@ from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
-from omdiscd.balancing.facts import NOT_SURVEYED
 from omdiscd.balancing.plugin import Balancing
+from omdiscd.balancing.surveys import NOT_SURVEYED
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessIdentity

@@ -35,7 +35,7 @@ class Terms(msgspec.Struct, frozen=True):
 
     `node`: the inviter's number. `network`: its section [network]. `map`: the text of the static map, or empty.
     `key_fingerprint` and `members`, the node IDs that the inviter knows, tell whether the new node would leave another
-    cluster. Older releases send neither.
+    cluster.
     """
 
     node: int

@@ -47,7 +47,7 @@ class TraitsGatherer:
             return await self._of_guests(host, pids)
         try:
             return msgspec.convert(await self._node.call_peer(host, PEER_VERB, {"pids": pids}), JobTraits)
-        except (MosixError, msgspec.ValidationError) as error:  # as from an earlier release: the job is checked once
+        except (MosixError, msgspec.ValidationError) as error:  # the job is checked once
             log.debug("checkpoint.traits_unknown", extra={"node": host, "why": str(error)})
             return JobTraits({"unknown"})
 

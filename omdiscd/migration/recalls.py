@@ -8,7 +8,6 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from balancer.reasons import NotMoved
-from migrated.core.reasons.released import names_semaphore
 from migrated.core.recall import Cause
 from migrated.probe.maps import SEMAPHORE_PREFIX
 from omdiscd.io.program_keys import siblings_key
@@ -33,7 +32,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
     """A home shim's `recall` argument to `migrate`: the reason, and the PID in the tree that caused it.
 
     `cause` is a value of `migrated.core.recall.Cause`, a key of SENT_HOME, or "input"; `name` is the file or command
-    that it is about.  The shims of release 0.2.0 send neither.  The daemon sets `was_placed`.
+    that it is about.  The daemon sets `was_placed`.
     """
 
     why: Annotated[str, msgspec.Meta(max_length=1000)]
@@ -50,7 +49,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
     @property
     def is_for_semaphore(self) -> bool:
         """Whether the process comes home to open a semaphore, with which it can then move."""
-        return self.name.startswith(SEMAPHORE_PREFIX) if self.cause else names_semaphore(self.why)
+        return self.name.startswith(SEMAPHORE_PREFIX)
 
     @property
     def can_move_again(self) -> bool:
@@ -58,7 +57,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
 
         A placed job is recalled for much that a moved job can do, such as taking a lock or using the network.
         """
-        causes = Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS, Cause.NEXT_COMMAND, *SENT_HOME
+        causes = Cause.ORPHANS, Cause.WORKERS, Cause.NEXT_COMMAND, *SENT_HOME
         return self.was_placed or self.is_for_semaphore or self.cause in causes
 
 

@@ -50,9 +50,7 @@ from omprotocol.timeouts import scaled
 log = logging.getLogger(__name__)
 HOMEWARD_S = scaled(120.0)
 _CANCEL_TIMEOUT_S, _CANCEL_POLL_S = scaled(20.0), 0.02
-Balance = Callable[[int], int | None]
 Moved = Callable[[int, Mapping[str, Any]], None]
-Homecoming = Callable[[int, int, Hints], None]
 
 
 class Placed(NamedTuple):

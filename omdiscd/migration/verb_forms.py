@@ -38,7 +38,7 @@ class WhereResult(TypedDict):
 class PlainReason(TypedDict):
     """A reason as a value. Programs decide by `code` and `details`, never by the words."""
 
-    code: Annotated[str, "stable; `unknown` if an earlier release sent only text"]
+    code: Annotated[str, "stable; `unknown` for a cause that has no code"]
     details: dict[str, int | str]
     text: Annotated[str, "its entry in `reasons`"]
     sentence: str

@@ -379,5 +379,5 @@ class Catcher:
             extra_s += BUILD_DELAY_S * self._slowness
         is_driver = attempt.program.profile.is_driver
         may_fork = is_driver or not attempt.is_ordered or self._wanted.may_all_fork
-        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, is_driver, attempt.is_worker
+        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, attempt.is_worker
         self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, outcome, *how))

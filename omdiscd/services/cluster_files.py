@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 LOOK_S = 1.0
 SHOWN_S = 10.0
 """The node list is refreshed this often, because an address can change without a membership event."""
-CLIENT, SERVER, IDENTICAL = "mfs-client", "mfs-server", "mfs-digests"
+CLIENT, SERVER = "mfs-client", "mfs-server"
 
 
 class _Record(msgspec.Struct):
@@ -88,7 +88,6 @@ class ClusterFiles:
         """Keep both processes running, as the settings want it, until cancelled."""
         self._directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         record_trees(self._node.paths.run_dir, self._form.identical if self._form.enabled else ())
-        self._end(IDENTICAL)  # a helper that a killed daemon of an earlier release may have left
         if not self._form.enabled:
             record_mount_point(self._node.paths.run_dir, "")
             return

@@ -64,7 +64,7 @@ class DetailsRow(TypedDict):
     refused_users: Annotated[list[str], "for each ordinary account of this node that it refuses, why"]
     guests: Annotated[int | None, "the process trees that it hosts; null if unknown"]
     away: Annotated[int | None, "its process trees that are away; null if unknown"]
-    activity: Annotated[NodeActivity | None, "null if it does not answer, or is of an earlier release"]
+    activity: Annotated[NodeActivity | None, "null if it does not answer"]
 
 
 class DetailsResult(TypedDict):

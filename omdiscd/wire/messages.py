@@ -41,8 +41,8 @@ ReleaseName = Annotated[str, Meta(max_length=24, pattern=r"^[A-Za-z0-9.+-]*$")]
 class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
     """Announces a node. `active_ms` is how long it has held its node number; 0 while it is still claiming it.
 
-    `profile`: what the sender's processes need of a host (`migrated.core.compatibility`); release 0.1.0 sends none.
-    `node_id`: the public half of its node key; releases 0.1.0 and 0.2.0 send none.
+    `profile`: what the sender's processes need of a host (`migrated.core.compatibility`).
+    `node_id`: the public half of its node key.
     """
 
     addresses: Annotated[tuple[Ipv4, ...], Meta(min_length=1, max_length=ADDRESSES_MAX)]

@@ -111,7 +111,7 @@ class HistorySampler:
         try:
             details = await self._client.request("node.details", timeout_s=ASIDE_S)
         except MosixError as error:
-            if error.code not in ("unknown-verb", "timeout"):  # the nodes keep their series for the next sample
+            if error.code != "timeout":  # the nodes keep their series for the next sample
                 raise
             return
         now, (first_t, _) = self._clock(), span(self._connection) or (self._clock(), 0)

@@ -90,7 +90,7 @@ _STATES = (
         "note",
         "not reporting",
         "Waiting jobs and failed moves there are not shown.",
-        "An earlier release needs an upgrade; otherwise run the doctor.",
+        "Run the doctor.",
         lambda row: not row["has_activity"],
     ),
 )

@@ -33,7 +33,10 @@ rm -rf %{buildroot}/etc/init.d %{buildroot}/etc/rc.d
 
 %pre
 %include %{om_daemon_sh}
-if [ "$1" -gt 1 ]; then pause_daemon /usr/lib/openmosix || :; fi
+if [ "$1" -gt 1 ]; then
+    may_upgrade /usr/lib/openmosix || exit 1
+    pause_daemon /usr/lib/openmosix || :
+fi
 
 %post
 getent group openmosix >/dev/null || groupadd --system openmosix
@@ -65,7 +68,7 @@ if [ -d /etc/init.d ]; then find /etc/init.d -maxdepth 0 -type d -empty -delete 
 # In earlier releases the init scripts were files of the package, which rpm has just removed.
 %include %{om_boot_sh}
 %{om_link_init_scripts}
-# Release 0.1.0 deletes all bytecode when it is replaced, after this package has been unpacked.
+# The first release deletes all bytecode when it is replaced, after this package has been unpacked.
 if [ -z "$(find /usr/lib/openmosix/venv/lib -name '*.pyc' -print -quit)" ]; then
     /usr/lib/openmosix/venv/bin/python -m compileall -q --invalidation-mode checked-hash /usr/lib/openmosix/venv/lib || :
 fi

@@ -7,8 +7,6 @@ from tests.bundle.systems import System, built, join, meet, minimal_debian_13, s
 from tests.vm.debian import tree
 from tests.vm.packages import previous_package
 
-RELEASE = "0404d459"
-"""The last release whose package used the system's Python."""
 # Its children are born away, so it needs CRIU on both nodes to come home.
 COUNTER = "nomig bash -c 'while echo $((++n)); do sleep 2; done'"
 DAEMON = "/proc/$(cat /run/openmosix/omdiscd.pid)"
@@ -42,7 +40,7 @@ def upgrading(upgraded: System, other: System) -> Iterator[None]:
 
 
 def test_the_deb_replaces_the_packages_of_both_debian_releases() -> None:
-    earlier = [previous_package(release, RELEASE) for release in (12, 13)]
+    earlier = [previous_package(release) for release in (12, 13)]
     with systems(tree(12), tree(13)) as pair:
         for system, package in zip(pair, earlier, strict=True):
             system.apt_install(package)

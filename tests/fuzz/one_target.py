@@ -33,7 +33,7 @@ def _hang(*_: object) -> None:
 
 
 def _instrument() -> None:
-    """Instrument what is loaded. The import hook of atheris would miss the modules that `alias_finder` loads."""
+    """Instrument what is loaded."""
     for one in gc.get_objects():
         if type(one) is FunctionType and str(one.__globals__.get("__name__")).partition(".")[0] in INSTRUMENTED:
             atheris.instrument_func(one)

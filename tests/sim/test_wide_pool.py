@@ -11,7 +11,7 @@ from balancer.events import AskLease, Command, GuestArrived, MoveEnded, StartMov
 from balancer.simulate.batches import LOOK_S, START_S, Batch, BatchSimulation
 from balancer.simulate.world import World
 from omdiscd.balancing.budget import Budget
-from omdiscd.balancing.facts import MAX_SURVEYS, NOT_SURVEYED, REASONS_FOR_S
+from omdiscd.balancing.surveys import MAX_SURVEYS, NOT_SURVEYED, REASONS_FOR_S
 
 NODES, CPUS, HOME = 4, 16, 1
 MOVE_S = 0.4

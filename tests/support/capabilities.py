@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-FIRST_RELEASE = "d6686b3"
+OLDEST_COMMIT = "e5507c1e"
 CRIU_MINIMUM = (4, 1)
 
 
@@ -88,11 +88,11 @@ def missing_browser() -> str | None:
 
 
 def missing_history() -> str | None:
-    """Return a skip reason unless the clone has the commit of the first release."""
+    """Return a skip reason unless the clone has the oldest commit that a test runs."""
     if shutil.which("git") is None:
         return "needs git"
-    asked = subprocess.run(["git", "-C", CHECKOUT, "cat-file", "-e", FIRST_RELEASE], capture_output=True, check=False)
-    return None if asked.returncode == 0 else f"needs a clone that has commit {FIRST_RELEASE}"
+    asked = subprocess.run(["git", "-C", CHECKOUT, "cat-file", "-e", OLDEST_COMMIT], capture_output=True, check=False)
+    return None if asked.returncode == 0 else f"needs a clone that has commit {OLDEST_COMMIT}"
 
 
 def missing_protection_keys() -> str | None:

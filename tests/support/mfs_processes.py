@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from migrated.mfs.client.connection import ProxyEndReason, Stream
+from migrated.linux.resumable_stream import Stream
+from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers

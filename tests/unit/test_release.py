@@ -12,7 +12,7 @@ import pytest
 import omdiscd
 from moscmd import command
 from omdiscd.wire.messages import ReleaseName
-from openmosixview import version
+from omprotocol import version
 from tests.support.paths import CHECKOUT
 
 NOON = 1_800_014_400  # 2027-01-15 12:00:00 UTC

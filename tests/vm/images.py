@@ -21,12 +21,7 @@ CONFIG = "/etc/openmosix/openmosix.toml"
 # The balancer is off, so that jobs stay where a scenario puts them.
 SETTINGS: dict[Installed, Settings] = {
     "checkout": {"timeouts": {"scale": SCALE}, "balancing": {"automatic": False}},
-    # That release has no [timeouts].
-    "previous": {
-        "balancing": {"automatic": False},
-        "membership": {"period_s": 1.0 * SCALE},
-        "migration": {"lease_s": 12.0 * SCALE, "grace_s": 12.0 * SCALE},
-    },
+    "previous": {"timeouts": {"scale": SCALE}, "balancing": {"automatic": False}},
     "nothing": {},
 }
 # As Debian's installer does, this puts the files into a subvolume.
@@ -83,10 +78,7 @@ def image(
         return _bare(release, root, extra)
     assert root == "ext4", "only a bare image can have another root"
     if installed == "previous":
-        # That package has no bytecode, and an emulated machine does not compile it within the time-outs.
-        # It enables its units only under a running systemd.
-        afterwards = "python3 -m compileall -q /usr/lib/openmosix/venv/lib; systemctl enable omdiscd openmosix"
-        return _with_package(release, extra, installed, previous_package(release), afterwards)
+        return _with_package(release, extra, installed, previous_package(release))
     if reuse and (earlier := by_last_use(f"image-{release}{extra}-checkout-*")):
         return earlier[0]
     return _with_package(release, extra, installed, package())
@@ -108,7 +100,7 @@ def _bare(release: int, root: RootDisk, extra: Extra) -> Path:
     return built
 
 
-def _with_package(release: int, extra: Extra, installed: Installed, deb: Path, afterwards: str = "") -> Path:
+def _with_package(release: int, extra: Extra, installed: Installed, deb: Path) -> Path:
     bare = _bare(release, "ext4", extra)
     # All images get the cluster key that the first of them has made.
     script = f"""
@@ -116,7 +108,6 @@ def _with_package(release: int, extra: Extra, installed: Installed, deb: Path, a
         chmod +x /usr/sbin/policy-rc.d
         apt-get install -y --no-install-recommends /media/{deb.relative_to(CACHE)}
         rm /usr/sbin/policy-rc.d
-        {afterwards}
         if [ ! -e /media/cluster.key ]; then
             [ -e /etc/openmosix/cluster.key ] || mosctl key init
             cp -p /etc/openmosix/cluster.key /media/

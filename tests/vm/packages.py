@@ -6,10 +6,10 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.support.releases import PREVIOUS_RELEASE
 from tests.vm.cache import CACHE, CHECKOUT, cached, call, digest, locked, prune, remove
 from tests.vm.debian import SUITES, in_chroot, tree
 
-PREVIOUS = "d6686b3"
 """The commit of the last release, from which an upgrade must work."""
 # Left out, so that work on these does not build a new package.
 _NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/dev/vm-tests.md")
@@ -58,8 +58,9 @@ def _from_checkout(release: int, kind: str, suffix: str, script: str) -> Path:
     return built
 
 
-def previous_package(release: int, commit: str = PREVIOUS) -> Path:
-    """The package of an earlier release."""
+def previous_package(release: int) -> Path:
+    """The package of the previous release."""
+    commit = PREVIOUS_RELEASE
 
     def export(source: Path) -> None:
         archive = source / "source.tar"

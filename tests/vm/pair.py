@@ -1,8 +1,7 @@
 """Two machines, in a few cases one or three, and their cables. A checkout has at most one pair running.
 
 The machines reach each other and nothing else, so packages are built in a chroot. Their settings switch the balancer
-off, and allow for emulation with `[timeouts] scale`. Release 0.1.0 has no such setting, so the pair `previous` needs
-two idle cores: on a busy machine its daemons log `mfs.not_started` and never get ready.
+off, and allow for emulation with `[timeouts] scale`.
 """
 
 from __future__ import annotations

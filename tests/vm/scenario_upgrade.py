@@ -1,6 +1,5 @@
 """An upgrade by apt from the last release, on a node that is the home of jobs and the host of another."""
 
-from tests.vm.images import CONFIG, SCALE
 from tests.vm.machine import WORKER, Machine
 from tests.vm.packages import package
 from tests.vm.pair import Pair, on
@@ -37,8 +36,6 @@ def test_an_upgrade_keeps_jobs_settings_and_history(pair: Pair) -> None:
         job.migrate(host.number)
     record_history(upgraded)
     upgraded.root("mosctl setspeed 12345")
-    # For the new daemon. The old one does not know the setting, and does not read the file again.
-    upgraded.root(f"printf '[timeouts]\\nscale = {SCALE}\\n' >>{CONFIG}")
     files = "sha256sum /etc/openmosix/cluster.key /etc/openmosix/openmosix.toml"
     files_before, daemon_before = upgraded.root(files), daemon_pid(upgraded)
 

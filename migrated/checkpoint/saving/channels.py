@@ -52,10 +52,10 @@ def _terminals(entries: _Descriptors) -> Iterator[SavedTerminal]:
             what = "a pseudo terminal that is in packet mode, or whose other end is not open"
             raise Unsavable(f"descriptor {entry.fd} of process {pid} is {what}")
     for path, terminal in read_internal_terminals({pid for pid, _ in masters}, {}).items():
-        if terminal.unread != UnreadBytes(terminal.output):  # only root could put it back
+        if terminal.unread != UnreadBytes(terminal.unread.output):  # only root could put it back
             raise Unsavable(f"its pseudo terminal {path} has input that the job has not read yet")
         holders = [(innermost_id(pid), entry.fd) for pid, entry in masters if entry.terminal == path]
-        yield SavedTerminal(path, holders, terminal.state, terminal.output)
+        yield SavedTerminal(path, holders, terminal.state, terminal.unread.output)
 
 
 def _is_in_packet_mode(pid: int, fd: int) -> bool:

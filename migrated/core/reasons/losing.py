@@ -13,7 +13,7 @@ class WhyLost(Catalog):
 
     # It gets no point.
     RECOVERY_OFF = "recovery is switched off for it"
-    RECOVERY_UNKNOWN = "its shim or its host is of a release without recovery"
+    RECOVERY_UNKNOWN = "its shim has not said whether it has a recovery point"
     RECOVERY_NOT_AWAY = "it is a guest of its own home"
     NO_POINT_YET = "it has no recovery point yet"
     MOVE_UNFINISHED = "its move failed after it had begun to run there"

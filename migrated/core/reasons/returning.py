@@ -44,7 +44,6 @@ class WhyNotBack(Catalog):
     DEPUTY_DESCRIPTOR = "it uses descriptor {fd}, which its deputy needs for the return"
     REMOVED_DIRECTORY = "it stands in a directory that it has removed while away"
     BARRED_DIRECTORY = "it may no longer enter its working directory {path}"
-    HOST_DEVICE_NUMBERS = "it remembers the device numbers that its files had on its host"
     CLOSED_LOCKED_FILE = "it has closed a file at home that it has locked"
     REOPENED_LOCKED_FILE = "it has opened a file again that it had locked"
     UNKNOWN_LOCK = "it is not known through which of its descriptors it holds a lock"

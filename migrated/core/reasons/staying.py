@@ -116,10 +116,6 @@ class Why(Catalog):
         "Processes that share memory can only move together, and the process tree that has them all cannot move.",
         "monkey",
     )
-    DORMANT_MEMORY_ON_OLD_HOST = (
-        "its shared memory must stay at home, and node {node} runs a release that does not support that",
-        "Upgrade openMosix on node {node}, or choose another node.",
-    )
     KEYED_MEMORY = "it has System V shared memory that other processes can attach by its key", _START_THERE, "monkey"
     MAPPED_DEVICE = "it has the memory of a device mapped", _CLOSE_DEVICE, "mmap_dev"
     NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _CLOSE_DEVICE, "mmap_dev"
@@ -192,10 +188,6 @@ class Why(Catalog):
     IO_URING = "descriptor {fd} is io_uring", _NO_IO_URING
     PIDFD_OF_OTHER = "descriptor {fd} is the pidfd of process {other}, which stays", _PARENT
     SHARED_EVENTFD = "descriptor {fd} is an eventfd that process {other}, which stays, has as well", _PARENT
-    DORMANT_ON_OLD_HOST = (
-        "its inherited descriptor {fd} must stay at home, and node {node} runs a release that does not support that",
-        "Upgrade openMosix on node {node}, or choose another node.",
-    )
     SHARED_INOTIFY = "it shares an inotify instance with process {other}, which stays", _PARENT
     WATCHES_READS = "descriptor {fd} watches for files being opened or read", _CLOSE
     WATCHES_ONCE = "descriptor {fd} has an inotify watch that fires only once", "It can move once that watch has fired."
@@ -270,10 +262,6 @@ class Why(Catalog):
         _MOMENT,
     )
     IN_SEMAPHORE_CALL = "it is about to finish a call on a semaphore", _MOMENT
-
-    # As the shims of releases 0.1.0 and 0.2.0 word SHARED_FIFO and SHARED_MASTER.
-    BOTH_FIFO_ENDS = "holds both ends of a FIFO that others hold too", _PARENT
-    SHARED_TERMINAL = "holds a terminal that others use", _PARENT
 
     # CRIU's other failures, in its own words.
     CRIU_TRANSIENT = "{line}", _MOMENT

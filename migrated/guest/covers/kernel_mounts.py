@@ -5,8 +5,7 @@ entries is covered by its *stand-in*, an inode of the same type below STAND_INS 
 the host serves are mounted again on top, where they cost no request.  The directories of the placeholder
 ancestors are covered too: by stand-ins on a host, and by the real ones for a local guest.
 
-No mount can cover a PID that the jail lacks; see examined_lookups.py.  A home shim of an earlier release answers no
-questions, and recalls the process instead.
+No mount can cover a PID that the jail lacks; see examined_lookups.py.
 """
 
 from __future__ import annotations

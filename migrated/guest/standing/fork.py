@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 
 from migrated.catch.description import ProgramStart
-from migrated.core.compatibility import PATHS_REVISION
 from migrated.guest.body import BodyMaker
 from migrated.guest.standing.fork_count import ForkCount
 from migrated.guest.standing.inode_numbers import RealInodes, with_unique_inodes
@@ -71,15 +70,13 @@ class ForkBodyMaker(BodyMaker):
             program = _with_inherited_paths(order, 0)
         if self.temporaries is not None:
             program = self.temporaries.adapt(program)
-        is_answered = arrival.prepare.revision >= PATHS_REVISION
-        covers = (ancestors_of(program) if is_answered else {}) | (self.temporaries.covers if self.temporaries else {})
+        covers = ancestors_of(program) | (self.temporaries.covers if self.temporaries else {})
         try:
             return self._jail.start(
                 _without_avx512(program) if arrival.prepare.hides_avx512 else program,
                 {fd: relays[number].body_fd for fd, number in order.relayed.items()},
                 range(*order.children),
                 needs.job_terminal,
-                {} if is_answered else order.parents_names,
                 stats=needs.intercepts_stats,
                 polls=needs.intercepts_polls,
                 may_fork=order.may_fork,

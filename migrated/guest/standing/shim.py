@@ -185,7 +185,7 @@ class StandingShim:
             return True
 
         self._link.survive_outages(lambda: until_given_up(self._spec))
-        await self._link.send(JailBuilt(sets_capabilities=True))
+        await self._link.send(JailBuilt())
         async with in_background(keeper.run(lambda: self._tick(jail))):
             raise BadMessage(f"{type(await self._link.receive(handle)).__name__} out of turn")
 

@@ -35,5 +35,4 @@ async def until_at_barrier(home: HomeState, session: HostSession, dispatcher: Ho
     """Wait until the body has its memory and waits for Go.  Returns what the page stream has carried."""
     timeout_s = BARRIER_TIMEOUT_S + memory_bytes / SLOWEST_BYTES_PER_S
     ready = await home.request.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
-    session.revision = ready.revision
     return ready.streamed_bytes

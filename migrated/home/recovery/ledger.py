@@ -89,11 +89,9 @@ class PointLedger:
         else:
             undo.end(job)
 
-    def confirm(self, *, is_supported: bool) -> None:
-        """The body runs.  `is_supported`: its host knows the messages of points."""
-        if self._stay is not None and not is_supported:
-            self.leave(WhyLost.RECOVERY_UNKNOWN())
-        elif self._stay is not None:
+    def confirm(self) -> None:
+        """The body runs."""
+        if self._stay is not None:
             self._stay.is_confirmed = True
             self._watch_sleep()
 

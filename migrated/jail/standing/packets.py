@@ -27,10 +27,10 @@ REQUEST_BYTES_MAX: Final = 1 << 21
 DESCRIPTORS_MAX: Final = 64
 SIGINFO_BYTES: Final = 128
 _WORDS_MAX, _RLIMITS, _NONE = (1 << 17) - 2, 16, -1
-_PID_MAX, _ID_MAX, _GROUPS_MAX, _FD_MAX, _NAME_BYTES_MAX = 1 << 22, (1 << 32) - 2, 65536, 1 << 20, 4096
+_PID_MAX, _ID_MAX, _GROUPS_MAX, _FD_MAX = 1 << 22, (1 << 32) - 2, 65536, 1 << 20
 _REQUEST: Final = struct.Struct(f"=13q4Q5q3q14q8q{2 * _RLIMITS}q")
 _DESCRIPTOR: Final = struct.Struct("=6qQ")
-_COVER: Final = struct.Struct("=4q")
+_COVER: Final = struct.Struct("=2q")
 _COMMAND: Final = struct.Struct(f"=5q{SIGINFO_BYTES}s")
 _EVENT: Final = struct.Struct("=5q")
 _O_LARGEFILE: Final = 0o100000
@@ -79,7 +79,6 @@ class JobSetting:
     given: Mapping[int, int] = field(default_factory=dict)
     devpts_fd: int | None = None
     terminal_path: bytes = b""
-    parents_names: Mapping[str, bytes] = field(default_factory=dict)
     proc_covers: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -187,7 +186,7 @@ def _header(start: ProgramStart, setting: JobSetting, request: _Request) -> list
     is_controlling = bool(start.tty_device and start.sid and setting.terminal_path)
     parent = setting.children.start if needs_launcher(start) else max(start.ppid, 1)
     descriptors = b"".join(_descriptor(one, start, setting, request) for one in start.descriptors)
-    covers = _proc_covers(setting, request) + (_covers(setting, request) if start.ppid > 1 else b"")
+    covers = _proc_covers(setting, request)
     slots = [request.slot(fd) for fd in (setting.go_fd, setting.cgroup_fd, setting.devpts_fd)]
     slots += len(request.fds), len(request.fds) + len(setting.tasks_fds)
     request.fds += setting.tasks_fds
@@ -233,21 +232,7 @@ def _descriptor(one: Descriptor, start: ProgramStart, setting: JobSetting, reque
 
 
 def _proc_covers(setting: JobSetting, request: _Request) -> bytes:
-    """Covers without a text, whose files exist."""
     return b"".join(
-        _COVER.pack(request.string(os.fsencode(file)), request.string(os.fsencode(target)), 0, 0)
+        _COVER.pack(request.string(os.fsencode(file)), request.string(os.fsencode(target)))
         for target, file in setting.proc_covers.items()
-    )
-
-
-def _covers(setting: JobSetting, request: _Request) -> bytes:
-    """The files that cover the parent's name and command line in /proc, as in parent_cmdline.py."""
-    return b"".join(
-        _COVER.pack(
-            request.string(f"{SPAWNER_DIR}/{setting.number}.{name}".encode()),
-            request.string(f"/proc/self/{name}".encode()),
-            *request.span(setting.parents_names[name][:_NAME_BYTES_MAX]),
-        )
-        for name in ("comm", "cmdline")
-        if name in setting.parents_names
     )

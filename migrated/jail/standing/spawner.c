@@ -40,7 +40,7 @@ typedef long place, slot;
 struct span { place start; long count; };
 struct version { place path; long size, mtime_s, mtime_ns; };
 struct descriptor { long number; slot given; long copy_of; place path; long flags, position, inode; };
-struct cover { place file, target; struct span text; };
+struct cover { place file, target; };
 struct request {
     long pid, ppid, pgid, sid, parent, uid, gid, umask, nice, personality, no_new_privileges, is_foreground, spare_fd;
     unsigned long blocked, ignored, inheritable, ambient;
@@ -122,12 +122,6 @@ static long fork_as(int pid, long flags, int cgroup) {
 static void set_ignored(int signo, int is_ignored) {
     struct sigaction action = {.sa_handler = is_ignored ? SIG_IGN : SIG_DFL};
     CALL(rt_sigaction, signo, &action, 0, SIGSET_BYTES);
-}
-
-static void write_file(const char *path, long flags, struct span text) {
-    int fd = must(path, CALL(open, path, O_WRONLY | flags, 0444));
-    must(path, CALL(write, fd, AT(text.start), text.count));
-    CALL(close, fd);
 }
 
 static void lead_session(void) {
@@ -322,10 +316,8 @@ static __attribute__((noreturn)) void serve(int is_init, int is_parent) {
 static __attribute__((noreturn)) void be_parent(void) {
     int joins_group = job.pgid && job.pgid != job.sid;
     EACH(struct cover, one, job.covers) {
-        if (one->text.start) write_file(AT(one->file), O_CREAT | O_EXCL, one->text);
         long tree = CALL(open_tree, AT_FDCWD, AT(one->file), OPEN_TREE_CLONE | AT_SYMLINK_NOFOLLOW);
         long result = tree < 0 ? tree : CALL(move_mount, tree, "", AT_FDCWD, AT(one->target), MOVE_MOUNT_F_EMPTY_PATH);
-        if (one->text.start) CALL(unlink, AT(one->file));
         must(AT(one->target), result);
         CALL(close, tree);
     }

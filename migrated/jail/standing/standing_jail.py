@@ -136,7 +136,6 @@ class StandingJail:
         given: Mapping[int, int],
         children: range,
         terminal: JobTerminal | None = None,
-        parents_names: Mapping[str, bytes] | None = None,
         *,
         stats: bool = True,
         polls: bool = False,
@@ -147,8 +146,7 @@ class StandingJail:
 
         `given`: by the job's descriptor number, the caller's descriptors that it gets.  They remain the caller's.  The
         job's other files, devices and terminals are opened in the jail.  `children`: PIDs that are free at home.
-        `parents_names`: see parent_cmdline.py.  `stats`, `may_fork`: see `placed_filter`.  `covers`: more entries for
-        `proc_covers`.
+        `stats`, `may_fork`: see `placed_filter`.  `covers`: more entries for `proc_covers`.
         """
         cgroups = self._built()
         try:
@@ -178,7 +176,6 @@ class StandingJail:
                     given=given,
                     devpts_fd=terminal.devpts_fd if terminal else None,
                     terminal_path=terminal.path if terminal else b"",
-                    parents_names=parents_names or {},
                     proc_covers={**self.proc_covers, **(covers or {})},
                 )
                 request, fds = encode_request(start, setting)

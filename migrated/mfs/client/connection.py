@@ -19,8 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from migrated.linux.buffers import buffer
-from migrated.linux.resumable_stream import ResumableStream, pending
-from migrated.linux.resumable_stream import Stream as Stream
+from migrated.linux.resumable_stream import ResumableStream, Stream, pending
 from migrated.mfs.client.cached_reads import CachedReads
 from migrated.mfs.client.compiler_mode import PageDropper
 from migrated.mfs.client.held_requests import HeldRequests

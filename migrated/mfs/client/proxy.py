@@ -14,11 +14,11 @@ import time
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from migrated.linux.resumable_stream import pending
+from migrated.linux.resumable_stream import Stream, pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.cached_reads import RETRY_MS, CachedReads
 from migrated.mfs.client.compiler_mode import CompilerMode
-from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
+from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason
 from migrated.mfs.client.expiring_names import ExpiringNames
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies

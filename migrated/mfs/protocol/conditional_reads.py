@@ -2,7 +2,7 @@
 
 The request ends with a random key and the GMAC of those bytes.  Home reads the file as for any READ.  If its bytes have
 the same GMAC, it answers with the error UNCHANGED instead of sending them.  So no time stamp is trusted, and neither is
-the host's cache.  A server of an earlier release ignores the addition, and sends the bytes.
+the host's cache.
 
 GMAC is much faster than SHA-256 on most processors.  Under a key that is chosen after the contents, two different
 megabytes collide with a probability below 2**-110.

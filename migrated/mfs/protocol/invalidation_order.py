@@ -28,12 +28,12 @@ _WATCH_FD, _IS_UNSETTLED, _IS_RESTING, _IS_READING = range(4)
 
 
 def stale_pages(node_id: int) -> bytes:
-    """Build a STALE_PAGES message. The proxy of an older release ignores it."""
+    """Build a STALE_PAGES message."""
     return notification(Extension.STALE_PAGES, _NUMBER.pack(node_id))
 
 
 def forget_wanted(node_id: int) -> bytes:
-    """Build a FORGET_WANTED message. The proxy of an older release ignores it."""
+    """Build a FORGET_WANTED message."""
     return notification(Extension.FORGET_WANTED, _NUMBER.pack(node_id))
 
 

@@ -72,25 +72,3 @@ def detach(mountpoint: str | os.PathLike[str]) -> bool:
             return False
         raise
     return True
-
-
-def detach_stale(mountpoint: str | os.PathLike[str]) -> int:
-    """Detach the mounts that a dead server left at `mountpoint`, and return their number.
-
-    Only mounts that fail with ENOTCONN are detached. The test is a statvfs(2), which waits for a live server.
-    """
-    count = 0
-    while True:
-        try:
-            os.statvfs(mountpoint)
-        except OSError as error:
-            if error.errno != errno.ENOTCONN or not detach(mountpoint):
-                return count
-            count += 1
-        else:
-            return count
-
-
-def abort(fd: int) -> None:
-    """Close `fd`; when it is the last copy, users of the mount get ENOTCONN at once instead of waiting."""
-    os.close(fd)

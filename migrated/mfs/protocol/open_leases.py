@@ -91,8 +91,6 @@ class OpenLeaseCache:
         lease = _Lease(*_LEASE.unpack_from(message, REPLY_HEADER_BYTES))
         self.end(lease.node_id)
         self._current[lease.node_id] = self._held[lease.handle] = lease
-        if len(message) > REPLY_HEADER_BYTES + _LEASE.size:  # c3951ee9 sends a lease with contents before any open
-            lease.opens = 0
 
     def answer(self, unique: int, node_id: int, asked: memoryview) -> bytes:
         """The reply to an OPEN, or empty if it must go to home. The file's lease ends then."""

@@ -1,6 +1,6 @@
 """The mark on a request that comes from the root of a job, and not from one of its descendants.
 
-It lies in the padding of the header, which the kernel clears and earlier releases ignore.
+It lies in the padding of the header, which the kernel clears.
 """
 
 from __future__ import annotations

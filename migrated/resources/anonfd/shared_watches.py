@@ -11,7 +11,6 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator
 
-from migrated.core.compatibility import WATCHES_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.inplace.displaced_watches import displaced_numbers
@@ -100,7 +99,7 @@ class GuestEpollWatches(GuestSide):
         self._asked: set[int] = set()
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.integer(1) != EPOLL_CTL_ADD or self.guest.home_revision < WATCHES_REVISION:
+        if call.integer(1) != EPOLL_CTL_ADD:
             return False
         number = self._relay_at(f"/proc/{call.tid}/fd/{call.integer(2)}")
         if number is None or number >= FIRST_NEW or number in self._asked:

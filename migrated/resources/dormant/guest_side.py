@@ -92,7 +92,7 @@ class GuestDormant(GuestSide):
         status = read_status(call.tid)
         if (pid := int(status["Tgid"])) not in self.guest.jail.pids():  # CRIU has the filter too
             return None
-        if dormant := self._placeholders(call.tid, used if self._mark else used | closed):
+        if dormant := self._placeholders(call.tid, used):
             name = entry_for(call.number)[0]
             return (
                 Cause.NAMESPACE,
@@ -110,7 +110,7 @@ class GuestDormant(GuestSide):
         return None
 
     def _placeholders(self, tid: int, numbers: Collection[int]) -> set[int]:
-        return {fd for fd in numbers if not self._mark or _count_of(tid, fd) == self._mark}
+        return {fd for fd in numbers if _count_of(tid, fd) == self._mark}
 
     def _note_closing(self, numbers: Collection[int]) -> None:
         if numbers:

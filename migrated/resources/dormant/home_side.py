@@ -8,8 +8,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Final
 
-from migrated.core.compatibility import DORMANT_REVISION
-from migrated.core.reasons.staying import Why
 from migrated.images.placeholders import with_placeholders
 from migrated.inplace.event_fd_diff import value_of
 from migrated.linux.syscalls import copy_descriptor
@@ -18,7 +16,6 @@ from migrated.probe.same_files import without_descriptors
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.dormant.messages import DormantClosed, DormantNumbers
-from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
@@ -61,8 +58,6 @@ class HomeDormant(HomeSide):
             flags = {pid: {fd: open_flags(pid, fd) for fd in numbers} for pid, numbers in hidden.items()}
             move.images = with_placeholders(without_descriptors(move.images, self._copies), flags, _MARK)
         yield
-        if self._copies and move.target.revision < DORMANT_REVISION:
-            raise CannotMove(self.home.pid, [Why.DORMANT_ON_OLD_HOST(fd=min(self._copies), node=move.target.node)])
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, DormantClosed)

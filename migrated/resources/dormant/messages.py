@@ -8,8 +8,7 @@ from migrated.wire.messages import Message, Prepare, Section
 class DormantNumbers(Section):
     """The numbers at which the tree had placeholders when it left home.
 
-    `dormant_mark`: the count of these eventfds, which tells them from later files with the same numbers.  A home shim
-    of 0404d459 sets none, and needs the tree back before a placeholder is closed.
+    `dormant_mark`: the count of these eventfds, which tells them from later files with the same numbers.
     """
 
     carriers = (Prepare,)

@@ -10,17 +10,14 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from migrated.core.compatibility import DORMANT_MEMORY_REVISION
 from migrated.core.dormant_memory import DormantMapping, DormantMemory, placeholder_number
 from migrated.core.name_services import as_if_collecting
 from migrated.core.page_runs import union
-from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.probe.same_files import without_mappings
 from migrated.ptrace.tracee import raw_syscall
 from migrated.resources.dormant_memory.images import with_memory_placeholders
 from migrated.resources.dormant_memory.messages import DormantRanges
-from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
@@ -79,8 +76,6 @@ class HomeDormantMemory(HomeSide):
             images = without_mappings(move.images, self._starts())
             move.images = with_memory_placeholders(images, self._mappings, list(self._fds), self._pages, self.home.user)
         yield
-        if self._mappings and move.target.revision < DORMANT_MEMORY_REVISION:
-            raise CannotMove(self.home.pid, [Why.DORMANT_MEMORY_ON_OLD_HOST(node=move.target.node)])
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:

@@ -8,7 +8,6 @@ import socket
 from collections.abc import Iterator
 from functools import partial
 
-from migrated.core.compatibility import SYNC_REVISION
 from migrated.core.deleted_suffix import DELETED
 from migrated.images.ghost_files import ghost_directories, ghost_inodes
 from migrated.linux.clock import now
@@ -123,18 +122,14 @@ class HomeFiles(HomeSide):
             for pid, entry in self._written.close_for_local_guest({file.key for file in self._files}):
                 self._busy.add_descriptor(pid, entry)
         self._files.offsets.report_again()
-        session.link.updates = lambda: self._files.offsets.changes() if self._reports_to(session) else ()
+        session.link.updates = lambda: self._files.offsets.changes() if session is self._session else ()
         yield
-
-    def _reports_to(self, session: Session) -> bool:
-        """A body runs on for a moment after a move has begun.  An earlier release would seek in its frozen copy."""
-        return session is self._session and (self.home.is_away or session.revision >= SYNC_REVISION)
 
     def handle(self, message: Message, session: Session) -> None:
         if isinstance(message, SyncRequest):
             offsets = self._files.offsets
             answer_sync(
-                self.home, session.link, message, lambda: offsets.unconfirmed() if self._reports_to(session) else ()
+                self.home, session.link, message, lambda: offsets.unconfirmed() if session is self._session else ()
             )
         else:
             assert isinstance(message, OffsetMoved)

@@ -142,12 +142,11 @@ def _may_search(user: Credentials, path: str, directory: int | None = None) -> b
 
 def _is_chrooted(state: BodyState) -> bool:
     """Whether it has a changed root directory, below which the paths in `state` are not valid."""
-    return state.root not in ("", "/")
+    return state.root != "/"
 
 
 def _compare_roots(state: BodyState) -> None:
     """A changed root directory is no obstacle if the deputy has it too."""
-    if state.root:
-        state.confined = [how for how in state.confined if how != CHANGED_ROOT]
-        if state.root != read_path(f"/proc/{state.pid}/root"):
-            state.confined.append(CHANGED_ROOT)
+    state.confined = [how for how in state.confined if how != CHANGED_ROOT]
+    if state.root != read_path(f"/proc/{state.pid}/root"):
+        state.confined.append(CHANGED_ROOT)

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from migrated.core.compatibility import SYNC_REVISION
 from migrated.mfs.protocol.sync_points import SyncScope
 from migrated.resources.files.messages import OffsetMoved, SyncAnswer, SyncRequest
 from migrated.resources.interface.guest_side import Guest
@@ -37,8 +36,6 @@ class GuestExchange:
         """Meanwhile, the job's locks are sync points, and if it `shares_offsets` also its changes of names."""
         self._shares_offsets = shares_offsets
         scope = SyncScope.LOCKS_AND_NAMES if shares_offsets else SyncScope.UNLOCKS
-        if self._guest.home_revision < SYNC_REVISION:
-            scope = SyncScope.NONE
         try:
             with self._guest.link.serving_sync_points(scope, self._synchronize):
                 yield

@@ -3,30 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
-from migrated.core.devices import Identities, KnownDevices
+from migrated.core.devices import Identities
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.jail.jail import Jail
 from migrated.jail.process_files import cover_new_program
-from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
-from migrated.probe.fds import has_directory_open
 from migrated.probe.maps import read_layout
-from migrated.probe.mounts import compares_devices
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.identities import pair_with_home
-from migrated.resources.identity.messages import HomeNumbers, SeenDevices
+from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
-from migrated.resources.identity.untagged import translate_by_path
-from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 
 _log = logging.getLogger(__name__)
 
@@ -36,25 +31,15 @@ class GuestIdentity(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._translates = False
+        self._translates = self.guest.spec.root == "mfs"
         self._identities = Identities()
-        self._untagged: KnownDevices | None = None
-        """What the tree must go on seeing in place of `_identities`, after a shim that knows no tags."""
         self._emulator: StatEmulator | None = None
         """None while the callers are CRIU's."""
         self._hooks_programs = False
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
-        seen = arrival.prepare.section(SeenDevices).devices
-        self._knows_tags = bool(arrival.prepare.section(HomeNumbers).places)
-        if seen is not None and (seen.instead or not self._knows_tags):
-            self._untagged = seen
-            self._identities = Identities(asks=True)  # hooks that it has brought along leave every call to us
-        elif self._knows_tags:
-            self._translates = self.guest.spec.root == "mfs"
-        if self._knows_tags:
-            arrival.needs.adjusting = True
-        arrival.needs.intercepts_stats = self._translates or self._untagged is not None
+        arrival.needs.adjusting = True
+        arrival.needs.intercepts_stats = self._translates
         if self._translates:
             arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 
@@ -67,18 +52,12 @@ class GuestIdentity(GuestSide):
         if self._translates and arrival.is_confined:
             raise ValueError("it has a seccomp filter of its own, so its system calls cannot be intercepted")
 
-    def at_barrier(self, arrival: Arrival) -> None:
-        if self._untagged is not None:
-            served = stat_cached(self._root).st_dev if self.guest.spec.root == "mfs" else 0
-            self._emulator = StatEmulator(self._root, partial(translate_by_path, self._untagged, served))
-            self.emulators.append(self._emulator)
-
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         if self._translates:
             self._emulator = StatEmulator(self._root, partial(translate_by_table, self._identities))
             self.emulators.append(self._emulator)
-        self._hooks_programs = self._translates or (self._is_local and self._untagged is None)
-        for pid, (main, *_) in held.items() if self._knows_tags else ():
+        self._hooks_programs = self._translates or self._is_local
+        for pid, (main, *_) in held.items():
             try:
                 mappings = read_layout(pid)
                 if not update_table(main, self._identities, mappings) and self._translates and main.is_64_bit:
@@ -98,13 +77,6 @@ class GuestIdentity(GuestSide):
         else:
             answer(listener, call, None)
         return True
-
-    @contextlib.asynccontextmanager
-    async def saving(self, departure: Departure) -> AsyncIterator[None]:
-        yield
-        if has_directory_open(departure.pids) or compares_devices(departure.pids):  # the next shim may know no tags
-            instead = 0 if self._knows_tags else stat_cached(self._root).st_dev
-            departure.answer.add(SeenDevices(self._untagged or KnownDevices({}, instead)))
 
     @property
     def _is_local(self) -> bool:

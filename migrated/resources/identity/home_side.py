@@ -7,16 +7,13 @@ from collections.abc import Collection
 from contextlib import AbstractContextManager
 from typing import Final
 
-from migrated.core.devices import Identities, KnownDevices
-from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.devices import Identities
 from migrated.core.reasons.staying import Why
 from migrated.inplace.restore_tree import TreeRestore
-from migrated.probe.mounts import devices_of_mounts, known_devices
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.identity.call_hooks import update_table
 from migrated.resources.identity.identities import describe_home
-from migrated.resources.identity.messages import SeenDevices
 from migrated.resources.identity.signal_handlers import library_with_interrupting_handler, unprotected
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import HomeSide, Move
@@ -25,8 +22,6 @@ from migrated.wire.messages import Prepare
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S: Final = scaled(10.0)
-_REMEMBERS_DEVICES: Final = WhyNotBack.HOST_DEVICE_NUMBERS()
-"""Possible only after a stay with a guest shim that knows no tags."""
 
 
 class HomeIdentity(HomeSide):
@@ -40,15 +35,8 @@ class HomeIdentity(HomeSide):
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(describe_home(self.home.run_dir))
-        devices = known_devices(self.home.tree) if move.dumped is None else move.dumped.section(SeenDevices).devices
-        if move.dumped is not None and devices is not None and not devices.home:
-            devices = KnownDevices(devices_of_mounts(self.home.pid), devices.instead)
-        prepare.add(SeenDevices(devices))
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        devices = back.captured.section(SeenDevices).devices
-        if devices is not None and devices.instead:
-            back.reasons.append(_REMEMBERS_DEVICES)
         return contextlib.nullcontext(_Returning(self.home, back))
 
 

@@ -212,13 +212,13 @@ class GuestNetwork:
         """How many connections the (stopped) body has not accepted."""
         return len(_unaccepted(self._sockets(connections=True)))
 
-    async def read_calls(self, pids: Collection[int], *, with_others: bool) -> list[tuple[str, UnacceptedConnection]]:
+    async def read_calls(self, pids: Collection[int]) -> list[tuple[str, UnacceptedConnection]]:
         """The stopped body's `ConnectionEnds.own_calls`.  Raises OSError.
 
-        Clients from outside are handed back to home.  Without `with_others`, nothing is done if there is one.
+        Clients from outside are handed back to home.
         """
         waiting = _directions(_unaccepted(self._sockets(connections=True)))
-        if not waiting or not (with_others or waiting <= self._inside.keys()):
+        if not waiting:
             return []
         for there in _directions(self.connecting()) & self._inside.keys():  # it would take another's place in a backlog
             for direction in (there, _reverse(there)):

@@ -8,7 +8,6 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
-from migrated.core.compatibility import LISTENERS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.tcp import uses_network
@@ -146,11 +145,9 @@ class GuestInet(GuestSide):
             yield
 
     async def _save_for_return(self, departure: Departure) -> None:
-        takes_all, calls = self.guest.home_revision >= LISTENERS_REVISION, []
-        if takes_all or departure.is_recalled:
-            calls = await self._network.read_calls(departure.pids, with_others=takes_all)
+        calls = await self._network.read_calls(departure.pids)
         await self._network.pull_from_closed(departure.pids)
-        relayed = {relay.identity for relay in self.guest.relays if takes_all}
+        relayed = {relay.identity for relay in self.guest.relays}
         has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)
         idle, options = (
             IdleSockets(calls=(len(calls) or self._network.count_unaccepted()) + has_pending),

@@ -14,12 +14,6 @@ from migrated.core.ip_packets import on_ethernet
 _SOL_PACKET, _PACKET_VNET_HDR, _PACKET_QDISC_BYPASS = 263, 15, 20
 
 
-def redirect_commands(device: str) -> list[str]:
-    """The tc(8) commands that redirect packets for ::1 to this TUN device, like `Rtnetlink.redirect_ipv6`."""
-    redirected = f"u32 match ip6 dst ::1/128 action mirred egress redirect dev {device}"
-    return ["qdisc add dev lo clsact", f"filter add dev lo egress protocol ipv6 prio 1 {redirected}"]
-
-
 class Loopback:
     """A packet socket on the loopback interface of the current namespace.  The interface must be up."""
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from migrated.core.compatibility import COMPILERS_REVISION
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.status import read_profile
 from migrated.resources.inet.guest_side import GuestInet
@@ -25,7 +24,7 @@ class PlacedInet(GuestInet):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         family, kind, protocol = call.integer(0), call.integer(1) & _SOCKET_TYPE, call.integer(2)
         is_tcp = family in (socket.AF_INET, socket.AF_INET6) and kind == socket.SOCK_STREAM and not protocol
-        is_allowed = is_tcp and self.guest.home_revision >= COMPILERS_REVISION and read_profile(call.tid).probes_tcp
+        is_allowed = is_tcp and read_profile(call.tid).probes_tcp
         if is_allowed:
             answer(listener, call, None)
         return is_allowed

@@ -108,7 +108,7 @@ class EventReplayer:
         try:
             self._replay_batch(events)
         except OSError:
-            with contextlib.suppress(OSError):  # home has release 0.2.0
+            with contextlib.suppress(OSError):  # the link is lost, which ends the replay
                 self._control("lose", 0)
         return bool(events)
 

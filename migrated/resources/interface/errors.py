@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import abc
 
-from migrated.core.refusals import listed, plain
+from migrated.core.refusals import listed
 from omprotocol.errors import MosixError
-from omprotocol.reason import Reason
+from omprotocol.reason import Reason, as_reason
 
 
 class CannotMove(MosixError):
@@ -21,7 +21,7 @@ class Stays(MosixError):
     """The guest has a reason to stay on its host; it runs on."""
 
     def __init__(self, why: str) -> None:
-        super().__init__("unmovable", plain(why))
+        super().__init__("unmovable", str(as_reason(why).sentence))
         self.reasons = [why] if isinstance(why, Reason) else []
 
 

@@ -54,10 +54,6 @@ class Guest(Protocol):
         """Suspends polls while the job is idle."""
 
     @property
-    def home_revision(self) -> int:
-        """The home shim's `core.compatibility.REVISION`."""
-
-    @property
     def cleanup(self) -> contextlib.ExitStack:
         """Holds what the kinds have opened.  It is closed when the jail is gone."""
 
@@ -176,7 +172,7 @@ class Departure:
     def reserve(self, parts: Iterable[bytes]) -> bool:
         """Reserve room for `parts` in the answer to home, and return whether they fit.
 
-        If not, the caller leaves them out.  Room is limited only for a recovery point, or by an older home shim.
+        If not, the caller leaves them out.  Room is limited only for a recovery point.
         """
         size_bytes = sum(map(len, parts))
         if size_bytes > self.room_bytes:

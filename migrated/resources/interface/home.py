@@ -39,14 +39,12 @@ class Session:
     `is_local`: the guest shim runs on the home node.  A local guest uses home's files directly, and has no file server.
     `shared_locks`: for a placed job, the locks that the file server holds for all jobs.
     `mapped`: for a moved job, where its file server reads the result of the search for mappings.
-    `revision`: what the guest shim has sent in `AtBarrier`.
     """
 
     node: int
     link: MessageLink
     is_local: bool
     has_file_server: bool
-    revision: int = field(default=0, init=False)
     file_server_pid: int | None = field(default=None, init=False)
     shared_locks: SharedLockPage | None = field(default=None, init=False)
     mapped: PausingSearch | None = field(default=None, init=False)

@@ -14,7 +14,6 @@ import fcntl
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from migrated.core.compatibility import DEPUTY_ACTS_REVISION
 from migrated.core.file_locks import NONE, LockTarget
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
@@ -57,8 +56,7 @@ class GuestLocks(GuestSide):
 
     def _target_for_deputy(self, call: InterceptedCall) -> LockTarget | None:
         """None unless the call takes a record lock on a file of the tree's file server, and home can serve that."""
-        can_serve = not self.guest.spec.is_local_guest and self.guest.home_revision >= DEPUTY_ACTS_REVISION
-        if can_serve and call.number == Call.FCNTL and call.integer(1) in CHANGES:
+        if not self.guest.spec.is_local_guest and call.number == Call.FCNTL and call.integer(1) in CHANGES:
             with contextlib.suppress(OSError):  # closed meanwhile
                 return target_of(call)
         return None

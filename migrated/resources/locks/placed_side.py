@@ -19,7 +19,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from migrated.core.compatibility import COMPILERS_REVISION, DEPUTY_ACTS_REVISION
 from migrated.core.file_locks import WRITE, LockTarget
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
@@ -76,15 +75,14 @@ class PlacedLocks(GuestSide):
         if call.number == Call.FLOCK:  # a return could not keep both kinds of lock
             return bool(call.integer(1) & (fcntl.LOCK_NB | fcntl.LOCK_UN)) and file.inode not in self._locked_by_deputy
         suffixes = LOCKED_TO_WRITE if _is_written(file.flags) else LOCKED_TO_READ
-        is_known = call.integer(1) == fcntl.F_SETLKW and os.fsdecode(file.path).endswith(suffixes)
-        return is_known and self.guest.home_revision >= COMPILERS_REVISION
+        return call.integer(1) == fcntl.F_SETLKW and os.fsdecode(file.path).endswith(suffixes)
 
     def _serves_record_lock(self, call: InterceptedCall, file: LockTarget) -> bool:
         """A return may be unable to take a write lock on a part of a file over from the file server."""
         if call.number != Call.FCNTL or call.integer(1) not in CHANGES:
             return False
         self._record_calls += 1
-        if self.guest.home_revision < DEPUTY_ACTS_REVISION or self._record_calls > _RECORD_CALLS_MAX:
+        if self._record_calls > _RECORD_CALLS_MAX:
             return False
         return (involves_pid(call) or type_of(call) != WRITE) and _reports_closes(call.tid, file)
 

@@ -72,7 +72,7 @@ class PlacerLocks(PlacerSide):
         if server is None or not section.lockers:
             return []  # a recovery point has no server, and no lock
         assert page is not None
-        own_pids = dict(zip(section.lockers, section.own_pids, strict=False))  # a host of c3951ee9 sends none
+        own_pids = dict(zip(section.lockers, section.own_pids, strict=True))
         holders = {fd: own_pids.get(pid, self.home.pid) for fd, pid in page.holders().items() if pid in section.lockers}
         taken = copy_taken_locks(server, holders, captured_files(back))
         if taken is None:

@@ -176,8 +176,6 @@ class HomeMappings(HomeSide):
                 return False
             files = await asyncio.to_thread(served.find, wanted.inode, wanted.name)
             return bool(files) and all([await self._may_map(served.pid, *one, wanted) for one in files.items()])
-        if wanted.tid:  # a host of release 0.2.0 reports the mappings that arrived, which `restoring` has checked
-            return True
         await asyncio.sleep(_CLOSING_S)
         self._sweep()
         if self._written_outside or self._wanted:

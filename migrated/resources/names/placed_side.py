@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from migrated.core.compatibility import DEPUTY_ACTS_REVISION
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.deputy.cmdline import Names, read_names
@@ -33,8 +32,6 @@ class PlacedNames(GuestNames):
             return False
         if call.tid != self.guest.body or not (name := read_memory(call.tid, call.words[1], _NAME_BYTES)):
             answer(listener, call, None)
-        elif self.guest.home_revision < DEPUTY_ACTS_REVISION:
-            self.guest.recall(listener, call, Cause.PRECAUTION, _ACTION)
         else:
             names = Names(name.partition(b"\0")[0], read_names(call.tid).line)
             self.guest.link.post(NamesChanged(pid=self.guest.spec.pid, names=names))

@@ -22,7 +22,6 @@ Undo = dict[int, dict[int, int]]
 _CLONE_SYSVSEM = 0x40000
 _GETALL, _IPC_STAT = 13, 2
 _SEM_UNDO, _IPC_NOWAIT = 0x1000, 0o4000
-_STAT_BYTES = 104
 _NSEMS_OFFSET = 80
 _OPERATIONS_MAX = 250
 _VALUES_BYTES = 32000 * 2  # of the largest set

@@ -10,7 +10,6 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from migrated.core.compatibility import TERMINALS_REVISION
 from migrated.jail.messages import (
     SetForeground,
 )
@@ -123,8 +122,7 @@ class GuestTerminal(GuestSide):
                 for relay in self._relays:
                     if relay.spec.kind == "tty":
                         departure.answer.add(TerminalFlags(unusual_flags(departure.tree, relay.identity)))
-                if self.guest.home_revision >= TERMINALS_REVISION:
-                    departure.answer.add(during_dump.enter_context(emptied_terminals(departure.tree)))
+                departure.answer.add(during_dump.enter_context(emptied_terminals(departure.tree)))
             yield
 
     def _save_for_return(self, departure: Departure) -> None:

@@ -38,8 +38,7 @@ def read_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> d
                 with _ends(pid, entry.fd) as (master, slave):
                     state, group = read_state(slave), groups.get(os.tcgetpgrp(master), 0)
                     put_unread(master, slave, unread := take_unread(master, slave))
-                    typed = b"".join((*unread.lines, unread.rest, unread.backlog))
-                    found[entry.terminal] = InternalTerminal(state, group, unread.output, typed, unread)
+                    found[entry.terminal] = InternalTerminal(state, group, unread)
     return found
 
 
@@ -85,7 +84,7 @@ def fill_internal_terminals(pid: int, terminals: Mapping[str, InternalTerminal])
             write_size(master, own.state.size)
             take_unread(master, slave)  # the body has had a copy
             write_modes(slave, own.state)
-            put_unread(master, slave, own.unread or UnreadBytes(own.output))
+            put_unread(master, slave, own.unread)
             if own.unread is None:
                 push_input(slave, own.input)
 

@@ -29,15 +29,15 @@ class UnreadBytes(msgspec.Struct):
 class InternalTerminal(msgspec.Struct):
     """The state of an internal pseudo terminal.
 
-    `foreground`: its foreground process group, 0 if unknown.  `output`, `input`: the data of `unread` at master and
-    slave, for a peer up to c0c5855f.
+    `foreground`: its foreground process group, 0 if unknown.
     """
 
     state: TerminalState
     foreground: int
-    output: bytes
-    input: bytes
-    unread: UnreadBytes | None = None
+    unread: UnreadBytes
+    output: bytes = b""
+    input: bytes = b""
+    """Only a home shim of PREVIOUS_PROTOCOL reads these two."""
 
 
 class TerminalSet(Message, tag="TerminalSet"):

@@ -35,15 +35,13 @@ class BindEmulation(PendingSyscalls):
     def __init__(self) -> None:
         super().__init__()
         self.is_at_home = False
-        self.checks_streams = False
 
     def take(self, listener: int, call: InterceptedCall, pids: Collection[int], datagrams: GuestDatagrams) -> bool:
         """Carry out a bind(2) of a unix datagram or stream socket; False for any other.  Raises ProcessGone."""
         if (found := socket_of_call(call, pids)) is None:
             return False
         pid, sock = found
-        is_checked = sock.type == socket.SOCK_STREAM and self.checks_streams
-        if sock.family != socket.AF_UNIX or not (sock.type == socket.SOCK_DGRAM or is_checked):
+        if sock.family != socket.AF_UNIX or sock.type not in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
             sock.close()
             return False
         self._begin(listener, lambda own: self._bind(own, call, pid, sock, datagrams), "bind")

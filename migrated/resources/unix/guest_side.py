@@ -8,7 +8,6 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
-from migrated.core.compatibility import LISTENERS_REVISION, ORPHANS_REVISION, QUEUES_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.external_unix import SocketSettings, socket_settings
@@ -158,7 +157,6 @@ class GuestUnix(GuestSide):
         self._peers = PeerEmulation(guest.link.post)
         self._bindings = BindEmulation()
         self._bindings.is_at_home = guest.spec.is_local_guest
-        self._bindings.checks_streams = arrival.prepare.revision >= LISTENERS_REVISION
         self.emulators += [self._bindings, self._peers]
         offer = arrival.prepare.section(ChannelOffered).descriptor_channel
         if offer is not None and self.guest.spec.is_local_guest:
@@ -253,7 +251,7 @@ class GuestUnix(GuestSide):
         return True
 
     def _tells_peer(self, listener: int, call: InterceptedCall) -> bool:
-        if not self.guest.home_revision or (found := socket_of_call(call, self.guest.jail.pids())) is None:
+        if (found := socket_of_call(call, self.guest.jail.pids())) is None:
             return False
         with found[1] as sock:
             link = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
@@ -282,8 +280,6 @@ class GuestUnix(GuestSide):
                 return True
             self._passed.sent(call.tid, sent.fds, pids)
             return False
-        if self.guest.spec.is_local_guest:  # of an older home shim: only its own connections carry descriptors
-            return False
         self.guest.recall(listener, call, Cause.DESCRIPTOR)
         return True
 
@@ -310,18 +306,14 @@ class GuestUnix(GuestSide):
             self._has_unread_descriptors(departure.pids) or self._passed.is_any_shared(departure.pids)
         ):
             raise Stays(SHARES_PASSED_FILE)
-        may_reroute = departure.states is not None and self.guest.home_revision >= ORPHANS_REVISION
-        if may_reroute and self._namespace.listeners.reroute_own_connections(
+        if departure.states is not None and self._namespace.listeners.reroute_own_connections(
             departure.pids, may_take=departure.is_recalled
         ):
             raise Stays(Why.OWN_CONNECTION_REROUTED())
         yield
-        connected = self._namespace.datagrams.connected()
-        if connected and self._bindings.is_at_home and self.guest.home_revision < LISTENERS_REVISION:
-            raise Stays(Why.DATAGRAM_CONNECTED())
-        self._namespace.proxies.adopt_senders(connected)
+        self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
         self._namespace.proxies.adopt_external(departure.pids, is_dumped=departure.states is None)
-        if departure.states is not None and self.guest.home_revision >= QUEUES_REVISION:
+        if departure.states is not None:
             self._read_descriptors_in_flight(departure)
 
     def _read_descriptors_in_flight(self, departure: Departure) -> None:
@@ -345,8 +337,7 @@ class GuestUnix(GuestSide):
         if isinstance(departure.answer, Captured):
             relayed, known = departure.answer.links.values(), self._namespace.sockets.known()
             sockets = read_sockets(departure.files, relayed, known, self._passing)
-            if self.guest.home_revision >= LISTENERS_REVISION:
-                sockets += read_bound_sockets(departure.files, known)
+            sockets += read_bound_sockets(departure.files, known)
             fits = departure.reserve(part for one in sockets for part in one.parts)
             taken = self._namespace.listeners.taken
             unaccepted = {f"socket:[{os.fstat(sock.fileno()).st_ino}]": number for sock, number in taken.items()}

@@ -41,7 +41,7 @@ class ProxyConnected(Message, tag="Called"):
     """
 
     is_observable = True
-    proxy: int = msgspec.field(name="door")  # its key in release 0.2.0
+    proxy: int = msgspec.field(name="door")
     relay: int
     with_sender: bool = False
 

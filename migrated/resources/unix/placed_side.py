@@ -19,7 +19,6 @@ from functools import cached_property, partial
 from typing import Final
 
 from migrated.core import name_services
-from migrated.core.compatibility import LOOKUPS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.credentials import Credentials
@@ -145,7 +144,7 @@ class PlacedUnix(GuestSide, PendingSyscalls):
 
     def _serves(self, listener: int, call: InterceptedCall, path: str) -> bool:
         """Answer a connect(2) to a name service.  False for any other call, or if it fails.  Raises ProcessGone."""
-        is_served = self.guest.home_revision >= LOOKUPS_REVISION and name_services.LOOKUP_SOCKET.fullmatch(path)
+        is_served = name_services.LOOKUP_SOCKET.fullmatch(path)
         if not is_served or call.number != CONNECT or (found := socket_of_call(call, self.guest.jail.pids())) is None:
             return False
         try:

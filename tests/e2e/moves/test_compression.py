@@ -11,7 +11,6 @@ from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, start
 from tests.support import clusters
-from tests.support.first_release import SEVENTH_RELEASE, start_release
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -57,12 +56,3 @@ def test_memory_shrinks_on_its_way_out_on_and_back_unless_its_home_forbids_that(
                 assert report["bytes"] < 0.8 * megabytes * MB
     with holder(strict, SMALL_MB) as process:
         assert min(move(strict, process, to)["bytes"] for to in (1, 3)) > SMALL_MB * MB
-
-
-@pytest.mark.history
-def test_a_node_of_the_last_release_gets_no_compressed_memory(nodes: list[Node]) -> None:
-    home, host, old = nodes
-    clusters.start_daemons(home, host)
-    with start_release(old, SEVENTH_RELEASE), holder(home, SMALL_MB) as process:
-        sent = [move(home, process, to)["bytes"] for to in (3, 2, 3)]
-        assert min(sent) > SMALL_MB * MB

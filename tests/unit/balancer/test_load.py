@@ -12,7 +12,7 @@ from balancer.events import GuestArrived, ProcessSample
 from balancer.memory import fits, shortage_bytes, slowdown
 from balancer.migration_cost import PRIOR_FIXED_S, MoveCost, learn
 from balancer.processes import ProcessTable
-from balancer.speed import MAX_SPEED, STANDARD_ROUNDS_PER_S, clamp_speed, in_yardstick, speed_from_rounds
+from balancer.speed import MAX_SPEED, STANDARD_ROUNDS_PER_S, clamp_speed, speed_from_rounds
 from balancer.steadiness import Steadiness
 
 
@@ -60,7 +60,6 @@ def test_exported_load_already_holds_one_process_more() -> None:
 def test_speed_in_openmosix_units() -> None:
     assert speed_from_rounds(int(STANDARD_ROUNDS_PER_S), 1.0) == 15000
     assert clamp_speed(1e9) == MAX_SPEED
-    assert in_yardstick(200.0, 7500) == 100.0
     with pytest.raises(ValueError, match="no time"):
         speed_from_rounds(1, 0.0)
 

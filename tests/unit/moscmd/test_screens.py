@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -14,7 +15,7 @@ from moscmd.mps import with_column
 from moscmd.mtop_text import HEADER, TableOptions, chosen, row_text
 from moscmd.process_places import Places, ProcessPlace
 from moscmd.process_table import Process
-from moscmd.process_use import with_true_use
+from moscmd.process_use import with_fields
 
 
 def node(number: int, load: int = 100, up: bool = True) -> dict[str, Any]:
@@ -121,6 +122,9 @@ def test_mps_sorts_by_node() -> None:
 
 
 def test_mps_shows_what_a_process_away_uses() -> None:
+    def with_true_use(line, titles, use):
+        return with_fields(line, dict(zip(titles[:-1], re.finditer(r"\S+", line), strict=False)), use)
+
     titles = ["USER", "PID", "%CPU", "%MEM", "VSZ", "RSS", "TTY", "N#", "STAT", "START", "TIME", "COMMAND"]
     line = "om           7  0.0  0.0   2920    52 ?            3 S    07:20   0:00 sleep 0.0 52"
     use = {"TIME": "01:02:03", "%CPU": "99.5", "RSS": "65536", "%MEM": "12.5"}

@@ -113,12 +113,10 @@ def test_file_texts_read_back() -> None:
         assert admin.change(defaults, name, admin.parse_text(name, text)).already
 
 
-def test_status_bits_and_words() -> None:
+def test_status_bits() -> None:
     current = admin.AdminSettings(stay=True, block=True)
     bits = admin_status.own_status(current)
     assert bits == 1 + 2 + 4 + 16
-    assert admin_status.status_words(bits) == ["up", "stay", "block"]
-    assert admin_status.status_words(admin_status.CONFIGURED) == ["down"]
     assert admin_status.own_status(admin.AdminSettings(drain=True)) & admin_status.BLOCK
 
 

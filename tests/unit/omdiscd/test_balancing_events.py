@@ -12,7 +12,7 @@ from omdiscd.balancing.budget import SAVED_S, SHARE, Budget
 from omdiscd.balancing.sampling.exits import Exits
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
 from omdiscd.io.program_keys import arguments_key, arguments_of, is_worker_without_semaphores, program_key
-from omdiscd.migration.recalls import REST_S, Recalls
+from omdiscd.migration.recalls import REST_S, RecallOrder, Recalls
 
 DEADLINE_S = 60.0
 
@@ -70,7 +70,7 @@ def test_a_spawned_worker_is_starting_until_it_has_a_semaphore() -> None:
 
 def test_a_recall_to_open_a_semaphore_keeps_the_process_home_only_briefly() -> None:
     recalls = Recalls()
-    recalls.note(7, 1, "it was about to map /dev/shm/sem.mp-x", 0.0)
+    recalls.note(7, 1, RecallOrder("it was about to map it", 7, "mapping", "/dev/shm/sem.mp-x"), 0.0)
     assert (bool(recalls.rest(7, 1, 0.5)), bool(recalls.rest(7, 1, 1.5))) == (True, False)
     recalls.note(7, 1, "it was about to open /dev/kvm", 2.0)
     assert recalls.rest(7, 1, REST_S)

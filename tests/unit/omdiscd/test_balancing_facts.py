@@ -33,10 +33,11 @@ from omdiscd.balancing import surveys as surveys_module
 from omdiscd.balancing.away import MAX_ASKED, AwayWatch
 from omdiscd.balancing.bursts import Bursts
 from omdiscd.balancing.delivery import CpuDelivery
-from omdiscd.balancing.facts import REASONS_FOR_S, REFUSED_FOR_S, ProcessFactsOfHere
+from omdiscd.balancing.facts import REFUSED_FOR_S, ProcessFactsOfHere
 from omdiscd.balancing.sampling.channels import ChannelWatch
 from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
+from omdiscd.balancing.surveys import MAX_SURVEYS, NOT_SURVEYED, REASONS_FOR_S
 from omdiscd.core.admin_process import ProcessRules
 
 DEADLINE_S = 60.0
@@ -410,7 +411,7 @@ def test_reasons_are_asked_for_only_now_and_then(
 def test_many_new_processes_are_looked_at_in_turns(bench: SimpleNamespace) -> None:
     bench.sweep[:] = [Seen(pid, 1, 1, pid, 40, 0, 1000, "job", 1, 3.0, 1.5, 1, True, 0.0) for pid in range(100, 130)]
     first = bench.facts.sample(0.0, 1, ())
-    assert sum(sample.vetoes == (facts_module.NOT_SURVEYED,) for sample in first) == 30 - facts_module.MAX_SURVEYS
+    assert sum(sample.vetoes == (NOT_SURVEYED,) for sample in first) == 30 - MAX_SURVEYS
     second = bench.facts.sample(1.0, 1, ())
     assert all(sample.vetoes == () for sample in second)
 

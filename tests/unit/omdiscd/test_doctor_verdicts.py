@@ -26,7 +26,7 @@ def test_an_obstacle_is_put_down_to_its_cause() -> None:
     assert judge(SOUND, "") == [("release", "ok"), ("processor", "ok")]
     assert judge(SOUND, "", "0.2.1") == [("release", "failed"), ("processor", "ok")]
     assert judge(SOUND, "lacks avx2") == [("release", "ok"), ("processor", "failed")]
-    assert judge(Profile(), "protocol", "0.1.0") == [("release", "failed")]
+    assert judge(Profile(PROTOCOL - 1), "protocol", "0.1.0") == [("release", "failed")]
     assert judge(Profile(PROTOCOL, (4, 1)), "CRIU") == [("release", "failed")]
     assert judge(Profile(PROTOCOL, problem="no CRIU"), "no CRIU") == [("release", "ok"), ("migration", "failed")]
 

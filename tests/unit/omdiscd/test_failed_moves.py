@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from migrated.core.reasons.released import NAME_CHANGED
+from migrated.core.reasons.staying import Why
 from omdiscd.balancing.failed_moves import LONGEST_PAUSE_S, FailedMoves
 
 PAUSE_S, A_YEAR_S = 30.0, 3e7
@@ -28,7 +28,8 @@ def test_a_lasting_failure_is_not_tried_again_until_another_program_runs(code: s
 
 
 @pytest.mark.parametrize(
-    ("code", "times", "reason"), [("full", 9, "no"), ("guest-failed", 1, "no"), ("criu-failed", 9, NAME_CHANGED)]
+    ("code", "times", "reason"),
+    [("full", 9, "no"), ("guest-failed", 1, "no"), ("criu-failed", 9, Why.CRIU_TRANSIENT(line="Dangling connection"))],
 )
 def test_other_failures_cost_a_pause(code: str, times: int, reason: str) -> None:
     moves = failed(code, times, reason)

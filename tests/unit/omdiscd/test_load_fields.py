@@ -1,10 +1,6 @@
-"""The named fields of load entries: among new nodes, and beside the real code of the releases."""
+"""The named fields of load entries."""
 
 from __future__ import annotations
-
-import subprocess
-import sys
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -18,33 +14,12 @@ from balancer.node import BalancerCore
 from balancer.settings import Settings
 from balancer.vector import LoadEntry, decode, stamp
 from omdiscd.balancing.gossip import LoadGossip
-from omdiscd.core.gossip_payload import hand_over
 from omdiscd.simulate.deaths import settled
 from omdiscd.wire.header import MESSAGE_LIMIT_BYTES
 from omdiscd.wire.messages import EXTENSION_LIMIT_BYTES, GossipMessage, Pulse, decode_message, encode_message
-from tests.support.capabilities import CHECKOUT
 
 GB = 1 << 30
 STARTS = encode_fields(LoadFields(starts_programs=True))
-OLD_NODE = """
-import os, sys
-import balancer
-from balancer.events import Tick
-from balancer.node import BalancerCore
-from balancer.settings import Settings
-from omdiscd.balancing.gossip import LoadGossip
-from omdiscd.wire.messages import Gossip, decode_message, encode_message
-
-assert balancer.__file__.startswith(os.getcwd())
-core = BalancerCore(2, Settings(speed=2000), 2, 1)
-core.handle(Tick((), 1 << 32, 1 << 30), 0.0)
-gossip = LoadGossip(core, core.handle, lambda: 0)
-for text in sys.argv[1:]:
-    gossip.absorb(1, decode_message(bytes.fromhex(text)).payload, 1.0)
-assert not gossip.refused
-print(encode_message(Gossip(3, False, 1, 1, gossip.encode_vector(1.0))).hex())
-"""
-"""Node 2 on the code of a release: it takes the messages in its arguments, and prints its own vector."""
 
 
 class GossipingNode:
@@ -66,32 +41,13 @@ class GossipingNode:
     def take(self, data: bytes) -> None:
         message = decode_message(data)
         assert isinstance(message, Pulse | GossipMessage)
-        hand_over(self.gossip, 2, message.payload, message.extension, 1.0)
+        self.gossip.absorb(2, message.payload, 1.0, message.extension)
 
     def learn(self, node: int, fields: bytes, mark: int = stamp(1, 1), now: float = 1.0) -> None:
         self.core.gossip.merge([(LoadEntry(node, mark, 0.0, 0.0, 1000, 1.0, GB, GB, fields=fields), 0.0)], now)
 
     def starters(self, now: float = 1.0) -> dict[int, bool | None]:
         return {peer.node: peer.starts_programs for peer in self.core.view(now).peers}
-
-
-@pytest.mark.history
-@pytest.mark.parametrize("release", ["d6686b3", "3726d46"])
-def test_load_is_shared_with_and_through_a_released_node(release: str, tmp_path: Path) -> None:
-    archive = subprocess.check_output(["git", "-C", CHECKOUT, "archive", release, "balancer", "omdiscd", "omprotocol"])
-    subprocess.run(["tar", "-xC", tmp_path], input=archive, check=True)
-    first, third, fourth = GossipingNode(1, True), GossipingNode(3), GossipingNode(4, True)
-    third.take(first.pulse())
-
-    messages = [first.pulse().hex(), fourth.vector().hex()]
-    third.take(
-        bytes.fromhex(subprocess.check_output([sys.executable, "-c", OLD_NODE, *messages], cwd=tmp_path).decode())
-    )
-
-    known = third.core.gossip.table
-    assert {node: entry.speed for node, (entry, _) in known.items()} == {1: 1000, 2: 2000, 4: 4000}
-    assert known[1][0].stamp == first.core.gossip.entry.stamp
-    assert third.starters() == {1: True, 2: None, 4: None}
 
 
 def test_membership_carries_the_fields() -> None:

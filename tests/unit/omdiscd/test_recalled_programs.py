@@ -54,7 +54,7 @@ def test_the_time_doubles_for_each_new_attempt_but_not_for_runs_that_were_away_t
 
 def test_a_worker_that_came_to_open_a_semaphore_does_not_hold_back_its_pool():
     recalls = Recalls()
-    recalls.note(7, 1, "it was about to map /dev/shm/sem.mp-x, which another process uses", 0.0, "pool")
+    recalls.note(7, 1, RecallOrder("it was about to map it", 7, "mapping", "/dev/shm/sem.mp-x"), 0.0, "pool")
     assert recalls.rest(8, 1, 0.1, "pool") == ""
 
 

@@ -19,7 +19,6 @@ from omprotocol.static_map import (
     pack_map,
     parse_map,
     render_map,
-    unpack_map,
 )
 
 HOSTS = {"om1": "192.168.0.1", "broken": "300.1.1.1"}
@@ -98,14 +97,13 @@ def test_own_address() -> None:
 
 @settings(derandomize=True, deadline=None)
 @given(TABLES)
-def test_a_table_is_refused_or_survives_both_forms(table: StaticMap) -> None:
+def test_a_table_is_refused_or_survives_as_text(table: StaticMap) -> None:
     try:
         check_map(table)
         pack_map(table)
     except MosixError:
         return
     assert read(render_map(table)) == table
-    assert unpack_map(pack_map(table)) == table
     numbers = [node for node, _ in table.nodes()]
     assert len(set(numbers)) == len(numbers)
     for node, address in table.nodes():
@@ -117,18 +115,6 @@ def test_a_table_is_refused_or_survives_both_forms(table: StaticMap) -> None:
 def test_any_text_is_a_map_or_a_bad_map(text: str) -> None:
     try:
         read(text)
-    except MosixError as error:
-        code = error.code
-    else:
-        code = "bad-map"
-    assert code == "bad-map"
-
-
-@settings(derandomize=True, deadline=None)
-@given(st.binary(max_size=100))
-def test_any_bytes_are_a_table_or_a_bad_map(data: bytes) -> None:
-    try:
-        unpack_map(data)
     except MosixError as error:
         code = error.code
     else:

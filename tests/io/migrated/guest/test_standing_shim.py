@@ -14,6 +14,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -21,10 +22,11 @@ import msgspec
 import pytest
 
 from migrated.catch.description import ProgramStart
-from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
+from migrated.core.compatibility import PROTOCOL
 from migrated.core.reasons.placing import NotPlaced
 from migrated.linux.clock import uptimes_ns
 from migrated.linux.credentials import Credentials, account_name
+from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.registry import table  # noqa: F401 - defines the messages of all kinds
@@ -126,7 +128,7 @@ class Home:
             "duplicates": {2: 1},
             "rlimits": [resource.getrlimit(one) for one in range(16)],
         }
-        program, body = ProgramStart(**fields | changes), enclose(prepare or Prepare({}, PIPES, revision=REVISION))
+        program, body = ProgramStart(**fields | changes), enclose(prepare or Prepare({}, PIPES))
         more = {"relayed": {0: INPUT, 1: OUTPUT}, **dict(order)}
         self.link.post(StartJob(number, program, (CHILDREN.start, CHILDREN.stop), body, **more))
         return Job(self._links.open(number))
@@ -137,7 +139,7 @@ class Home:
 
 @pytest.fixture
 async def home(tmp_path: Path) -> AsyncIterator[Home]:
-    hello = Hello(secrets.token_hex(8), "token", FIRST_PROTOCOL)  # whose file stream needs no wrapper
+    hello = Hello(secrets.token_hex(8), "token", PROTOCOL)
     spec = StandingSpec(
         **msgspec.structs.asdict(hello),
         owner=OWNER,
@@ -162,7 +164,7 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
     ports, records = json.loads(await shim.stdout.readline()), tmp_path / STANDING / hello.migration_id
     with dial(ADDRESS, ports["files"], IDENTITY, 1, hello) as stream:
         server = fork_server(
-            stream,
+            ResumableStream(stream, partial(dial, ADDRESS, ports["files"], IDENTITY, 1, hello), leads=True),
             Export(credentials=Credentials(OWNER.uid, OWNER.gid, OWNER.groups)),
             ServerConfig(ServerMode.BODY),
         )
@@ -173,7 +175,7 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
         try:
             (shared := Prepare({}, [])).add(describe_home(tmp_path))
             link.post(BuildJail("homenode", "", uptimes_ns(), LEASE_S, LIMIT_S, enclose(shared)))
-            assert await link.receive() == JailBuilt(sets_capabilities=True)
+            assert await link.receive() == JailBuilt()
             serving = asyncio.create_task((one := Home(link, records, Path(directory), gate.fileno())).serve())
             yield one
             serving.cancel()
@@ -218,7 +220,7 @@ async def test_a_job_that_cannot_start_is_reported_as_never_run(home: Home) -> N
 
 async def test_a_job_has_its_terminal_and_gets_signals(home: Home) -> None:
     master, slave = os.openpty()
-    prepare = Prepare({}, [RelaySpec(0, "", "tty", True, True)], revision=REVISION)
+    prepare = Prepare({}, [RelaySpec(0, "", "tty", True, True)])
     prepare.add(RelayedTerminal(read_state(slave)))
     ends = [descriptor(fd, "tty", os.O_RDWR, os.ttyname(slave)) for fd in range(3)]
     index, device = int(os.path.basename(os.ttyname(slave))), os.fstat(slave).st_rdev

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 import pytest
 
-from migrated.core.compatibility import PROTOCOL, REVISION
+from migrated.core.compatibility import PROTOCOL
 from migrated.criu.page_server import start_page_server
 from migrated.guest.dump import PageRoute, SaveSink
 from migrated.guest.restore import CriuBodyMaker
@@ -133,7 +133,6 @@ async def at_barrier(program: Guest, images: Path, keys: Mapping[int, str]) -> A
     prepare = Prepare(
         {"pid": ids.pid, "ppid": ids.ppid, "pgid": ids.pgid, "sid": ids.sid, "clocks_ns": uptimes_ns()},
         relays,
-        revision=REVISION,
     )
     with socket.socket() as pages:
         home = Home(ours, GuestShim(guest, CriuBodyMaker(guest, Memory()), pages))

@@ -75,7 +75,7 @@ class Job:
         self.link, self.delivered = Mock(), list[Message]()
         self.ledger = PointLedger(RecoveryTerms(), relays)
         self.ledger.arrive(self.link, undo, SOLE_JOB, 0, SavedPoint(Mock(), Mock()))
-        self.ledger.confirm(is_supported=True)
+        self.ledger.confirm()
 
     def says(self, *messages: Message) -> None:
         for message in messages:
@@ -159,13 +159,3 @@ def test_a_message_that_the_captured_state_lacks_spoils_the_new_point(job: Job) 
         assert not pending.why_spoiled
         job.says(Data(OUTPUT, b"after"))
         assert pending.why_spoiled
-
-
-def test_an_older_host_is_never_sent_a_message_of_recovery(job: Job, tmp_path: Path) -> None:
-    undo = UndoControl(tmp_path, None)
-    job.ledger.arrive(job.link, undo, SOLE_JOB, 0, SavedPoint(Mock(), Mock()))
-    job.says(output := Data(OUTPUT, b"early"))
-    job.ledger.confirm(is_supported=False)
-    assert (job.delivered, job.ledger.why_none.code, job.ledger.is_due()) == ([output], "recovery-unknown", False)
-    job.link.post.assert_not_called()
-    undo.close()

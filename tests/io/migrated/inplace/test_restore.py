@@ -19,11 +19,11 @@ from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy, make_deputy
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Unmap, layout_steps
 from migrated.inplace.restore_process import InPlaceRestore
-from migrated.inplace.snapshot import BodySnapshot, decode_state, encode_state
+from migrated.inplace.snapshot import BodySnapshot
 from migrated.probe.maps import read_mappings, read_status
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.process_state import BodyState, OpenFile
+from migrated.ptrace.process_state import BodyState, OpenFile, decode_state, encode_state
 from tests.support.forking_neighbour import forking_neighbours
 from tests.support.interpreter import PYTHON
 from tests.support.paths import TESTS
@@ -394,12 +394,9 @@ def test_the_plan_reports_why_a_restore_is_impossible(pairs: list[Pair]) -> None
     record = pair.make_deputy()
     pair.tell("os.pipe()")
     state, _ = pair.capture()
-    state.vdso_digest = b"another kernel"
-    assert all("pipe" in reason for reason in InPlaceRestore(pair.pid, record, state).plan())
-    state.vdso = b""  # as an older release sends it
-    reasons = "; ".join(InPlaceRestore(pair.pid, record, state).plan())
-    assert "pipe" in reasons
-    assert "kernel" in reasons
+    reasons = InPlaceRestore(pair.pid, record, state).plan()
+    assert reasons
+    assert all("pipe" in reason for reason in reasons)
 
 
 def test_registers_of_a_richer_processor_come_home(pairs: list[Pair]) -> None:

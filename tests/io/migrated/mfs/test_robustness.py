@@ -20,7 +20,7 @@ from migrated.mfs.protocol.empty_xattrs import LACKS_ACL, lacks
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import NO_ANSWER, error_reply, invalidate_pages, notification, reply, request
-from migrated.mfs.protocol.mount import detach, detach_stale, mount_fuse, open_device
+from migrated.mfs.protocol.mount import detach, mount_fuse, open_device
 from migrated.mfs.server import ops_files, server
 from migrated.mfs.server.dispatch import _OPERATIONS, ServedConnection
 from migrated.mfs.server.export import Export
@@ -67,8 +67,6 @@ def test_killed_server_gives_errors_not_hanging_processes(tmp_path: Path) -> Non
         assert pump_reason(wait_for(lab.pump_pid)) is ProxyEndReason.HOME_GONE
         with pytest.raises(OSError, match="not connected"):
             os.stat(AWAY / "other")
-        assert detach_stale(AWAY) == 1
-        assert os.listdir(AWAY) == []
 
     in_lab(tmp_path, work)
 

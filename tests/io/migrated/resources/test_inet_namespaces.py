@@ -15,7 +15,6 @@ import pytest
 from migrated.linux import syscalls
 from migrated.linux.ipv6 import WITHOUT_IPV6, has_ipv6
 from migrated.resources.inet.addresses import Addresses
-from migrated.resources.inet.loopback import redirect_commands
 from migrated.resources.inet.namespaces import configure_body_network, create_proxy_namespace, home_addresses
 from migrated.resources.inet.rtnetlink import Rtnetlink
 
@@ -103,7 +102,9 @@ def test_netlink_requests_do_what_ip_and_tc_do() -> None:
             "-6 rule add pref 10 iif world lookup 10",
             "rule del pref 0",
         ]
-        shell(";".join([*(f"ip {line}" for line in commands), *(f"tc {line}" for line in redirect_commands("world"))]))
+        redirect = "tc filter add dev lo egress protocol ipv6 prio 1 u32 match ip6 dst ::1/128"
+        redirect += " action mirred egress redirect dev world"
+        shell(";".join([*(f"ip {line}" for line in commands), "tc qdisc add dev lo clsact", redirect]))
 
     def by_netlink() -> None:
         with Rtnetlink() as network:

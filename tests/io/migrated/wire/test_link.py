@@ -177,7 +177,7 @@ async def test_a_client_needs_a_certificate(listening: tuple[int, asyncio.Queue[
     port, admitted = listening
     anonymous = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anonymous.check_hostname, anonymous.verify_mode = False, ssl.CERT_NONE
-    for context in (anonymous, client_context(IDENTITY)):  # the latter is how the first release connects
+    for context in (anonymous, client_context(IDENTITY)):
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=node_name(1))
         writer.write(pack(HELLO))
         assert await admitted.get() == (context is not anonymous)

@@ -5,14 +5,20 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from migrated.core.compatibility import PROBLEM_CHARACTERS, PROTOCOL, Profile, decode_profile, encode_profile, obstacle
+from migrated.core.compatibility import (
+    PREVIOUS_PROTOCOL,
+    PROBLEM_CHARACTERS,
+    PROTOCOL,
+    Profile,
+    decode_profile,
+    encode_profile,
+    obstacle,
+)
 from migrated.core.processor import FEATURES, Processor
 from migrated.daemon.admission import admit
 from migrated.linux.cpuid import this_processor
-from migrated.wire.framing import message_types
 from omdiscd.wire.messages import PROFILE_LIMIT_BYTES
 from omprotocol.errors import MosixError
-from tests.support.paths import TESTS
 
 AVX = ((2, 576, 256),)
 WESTMERE = Processor.with_features({"sse4_2"})
@@ -75,10 +81,10 @@ def test_cpuid_agrees_with_the_kernel():
     assert (AVX[0] in processor.xsave) == ("avx" in flags)
 
 
-async def test_an_offer_without_a_version_is_taken_only_from_this_node():
-    await admit({"pid": 40}, 2, 2, node())
+async def test_an_offer_of_the_previous_release_is_taken_only_from_this_node():
+    await admit({"pid": 40, "protocol": PREVIOUS_PROTOCOL}, 2, 2, node())
     with pytest.raises(MosixError, match=r"Process 40 cannot move to node 2 .* upgrade openMosix on node 1\."):
-        await admit({"pid": 40}, 1, 2, node())
+        await admit({"pid": 40, "protocol": PREVIOUS_PROTOCOL}, 1, 2, node())
 
 
 @pytest.mark.parametrize(
@@ -99,8 +105,3 @@ async def test_the_host_judges_the_offer_itself(changes, words):
 
 async def test_a_uid_that_no_account_of_the_host_has_is_admitted():
     await admit(offer(users=[[0, "root"], [3_999_999_999, "alice"]]), 1, 2, node())
-
-
-def test_the_tags_of_the_first_release_are_all_still_understood():
-    tags = {kind.__struct_config__.tag for kind in message_types()}
-    assert set((TESTS / "samples/0.1.0/shim-tags.txt").read_text().split()) <= tags

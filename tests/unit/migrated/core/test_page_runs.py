@@ -1,14 +1,12 @@
-"""Sets of pages and missing pages agree with Python's sets and dictionaries, and the rounds keep their budget."""
+"""Sets of pages agree with Python's sets, and the rounds keep their budget."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from migrated.core import precopy_policy as policy
-from migrated.core.page_runs import Extent, largest, size_of, union, within, without
-from omcompat.missing_pages import MissingPages
+from migrated.core.page_runs import largest, size_of, union, within, without
 
 pages = st.sets(st.integers(0, 40))
-ranges = st.tuples(st.integers(0, 40), st.integers(1, 20))
 
 
 def runs_of(numbers):
@@ -29,22 +27,6 @@ def test_the_operations_are_those_of_sets(first, second):
 
 def test_the_largest_runs_stay_in_order():
     assert largest([(0, 2), (5, 1), (9, 3)], 2) == [(0, 2), (9, 3)]
-
-
-@given(pages, st.lists(st.tuples(ranges, st.none() | st.integers(0, 40))))
-def test_missing_pages_keep_their_contents_when_removed_or_moved(numbers, changes):
-    missing = MissingPages(Extent(start, length, start + 1000) for start, length in runs_of(numbers))
-    model = {number: number + 1000 for number in numbers}
-    for (start, length), target in changes:
-        taken = missing.remove(start, start + length)
-        moved = {number: model.pop(number) for number in range(start, start + length) if number in model}
-        if target is not None:
-            missing.replace(target, target + length, [one._replace(start=one.start + target - start) for one in taken])
-            model = {number: source for number, source in model.items() if not target <= number < target + length}
-            model |= {number + target - start: source for number, source in moved.items()}
-    found = {number: missing.at(number) for number in range(70)}
-    assert {number: one.source + number - one.start for number, one in found.items() if one} == model
-    assert bool(missing) == bool(model)
 
 
 @given(st.lists(st.floats(0, 1), min_size=9, max_size=9))

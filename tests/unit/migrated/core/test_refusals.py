@@ -9,7 +9,7 @@ import pytest
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.reasons.staying import Why, is_transient
-from migrated.core.refusals import advice, distinct, listed, of_child
+from migrated.core.refusals import distinct, listed, of_child
 from migrated.criu.error import failure
 from migrated.home.dispatch import GuestFailed
 from migrated.wire.messages import Failed
@@ -22,14 +22,9 @@ def test_few_are_all_shown_and_many_are_counted() -> None:
 
 
 def test_openmosix_keywords_become_sentences() -> None:
-    assert listed(["rt_sched", "its child process 7: direct_io", "seccomp filter"]) == (
+    assert listed([Why.REAL_TIME(pid=5), of_child(7, Why.DEVICE()), "seccomp filter"]) == (
         "it has a real-time scheduling policy, its child process 7: it has a device open, seccomp filter"
     )
-
-
-def test_advice_names_the_process_that_has_the_reason() -> None:
-    assert advice(5, "its child process 7: rt_sched").endswith("chrt --other --pid 0 7.")
-    assert advice(5, "zombie") == ""
 
 
 def test_a_reason_keeps_its_code_details_and_advice_on_its_way_to_another_process() -> None:
@@ -63,4 +58,3 @@ def test_codes_are_unique_and_advice_names_only_known_details() -> None:
 def test_criu_s_log_decides_once_whether_a_failure_is_transient(line: str, transient: bool) -> None:
     error = failure("dump process 7", "criu_dump", -1, 0, [line])
     assert is_transient(GuestFailed(Failed.by(error, "other words"))) is transient
-    assert is_transient(GuestFailed(Failed(error.message))) is transient, "from a host of release 0.2.0"

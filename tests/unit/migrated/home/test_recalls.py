@@ -21,12 +21,11 @@ def test_the_time_at_home_doubles_with_each_recall_up_to_an_hour() -> None:
     assert recalls.history(40, 7, now) == ["It was brought home 3600 s ago because it was about to create an io_uring."]
 
 
-def test_the_name_decides_whether_a_recall_was_for_a_semaphore_unless_the_shim_sends_only_text() -> None:
+def test_the_name_decides_whether_a_recall_was_for_a_semaphore() -> None:
     recalls = Recalls()
     recalls.note(1, 7, RecallOrder("in any words", 1, "mapping", "/dev/shm/sem.pool"), 0.0)
-    recalls.note(2, 7, RecallOrder("it was about to map /dev/shm/sem.pool", 2), 0.0)
     recalls.note(3, 7, RecallOrder("it was about to map /old/dev/shm/sem.x", 3, "mapping", "/old/dev/shm/sem.x"), 0.0)
-    assert [bool(recalls.rest(pid, 7, 2.0)) for pid in (1, 2, 3)] == [False, False, True]
+    assert [bool(recalls.rest(pid, 7, 2.0)) for pid in (1, 3)] == [False, True]
 
 
 def test_a_reused_pid_is_not_kept_at_home() -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from migrated.core.page_runs import without
 from migrated.images.image import read
 from migrated.images.messages import (
     Entry,
     PagemapEntry,
     PagemapHead,
 )
-from migrated.images.pagemap import PAGE_BYTES, take_lazy_pages, without
+from migrated.images.pagemap import PAGE_BYTES, take_lazy_pages
 from tests.support.images import write_image
 
 LAZY, PRESENT = 2, 4

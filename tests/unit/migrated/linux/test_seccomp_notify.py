@@ -48,7 +48,7 @@ from migrated.linux.seccomp_notify import (
     is_jail_filter,
 )
 from migrated.resources.identity.translate import CODE
-from omprotocol.at_home import MARKER_PID
+from omprotocol.home_marker import MARKER_PID
 
 ALLOW = 0x7FFF0000
 X86_64, I386 = 0xC000003E, 0x40000003

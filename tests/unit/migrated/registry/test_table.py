@@ -10,7 +10,7 @@ from migrated.resources.cputime.times import Times
 from migrated.resources.sysv.messages import SemaphoreUndo
 from migrated.wire.framing import message_types, pack, sections_of, unpack
 from migrated.wire.messages import BadMessage, BodyEnded, Prepare, Sectioned
-from tests.support.paths import CHECKOUT, TESTS
+from tests.support.paths import CHECKOUT
 
 CARRIERS = {kind.__name__: kind for kind in Sectioned.__subclasses__()}
 
@@ -38,12 +38,6 @@ def test_no_two_sections_share_a_field(carrier):
     assert len(fields) == len(set(fields))
 
 
-def test_every_field_of_the_first_release_has_its_place():
-    for name, *fields in map(str.split, (TESTS / "samples/0.1.0/shim-fields.txt").read_text().splitlines()):
-        # Nobody ever read Prepare.foreground: the jail has its own.
-        assert set(fields) - set(fields_on_the_wire(CARRIERS[name])) <= {"foreground"}
-
-
 def test_a_section_stands_beside_the_fields_of_its_message():
     prepare = Prepare({"hostname": "caf\udce9"}, [])
     prepare.add(SemaphoreUndo({7: {1: {0: -1}}}))
@@ -54,8 +48,8 @@ def test_a_section_stands_beside_the_fields_of_its_message():
     assert set(msgspec.msgpack.decode(pack(ended)[4:])) == {"t", "how", "status", "offsets", "orphans", "used"}
 
 
-def test_the_facts_for_a_jail_keep_the_wire_form_of_the_second_release():
-    plain = {"pid": 7, "parents_names": {"comm": b"sh"}, "tty_index": None, "clocks_ns": [1, 2], "limits": {"tasks": 5}}
+def test_the_facts_for_a_jail_are_checked_on_the_wire():
+    plain = {"pid": 7, "tty_index": None, "clocks_ns": [1, 2], "limits": {"tasks": 5}}
     received = unpack(msgspec.msgpack.encode({"t": "Prepare", "jail": plain, "relays": []}))
     assert received.jail == plain | {"clocks_ns": (1, 2), "limits": JobLimits(tasks=5)}
     assert msgspec.msgpack.decode(pack(received)[4:])["jail"] == plain

@@ -124,7 +124,6 @@ def test_a_job_has_the_state_of_home(standing: Standing) -> None:
             no_new_privileges=True,
             attributes=attributes,
         ),
-        parents_names={"comm": b"make\n", "cmdline": b"make\0-j8\0"},
     ).go()
     proc = Path(f"/proc/{job.placed.body}")
     until(lambda: (proc / "cmdline").read_bytes() == b"/bin/sleep\x0060\0")

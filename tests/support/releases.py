@@ -8,15 +8,11 @@ from pathlib import Path
 
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
-from tests.support.capabilities import CHECKOUT, FIRST_RELEASE
+from tests.support.capabilities import CHECKOUT
 
-SECOND_RELEASE = "3726d46"
-THIRD_RELEASE = "c3951ee9"
-FIFTH_RELEASE = "e5507c1e"
-SIXTH_RELEASE = "0404d459"
-SEVENTH_RELEASE = "5737fdea"
+PREVIOUS_RELEASE = "15d2a9a9"
 _PLACE = "/var/tmp/earlier-release"
-_PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer", "moscmd", "omcompat")
+_PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer", "moscmd", "omcompat")  # as far as the release has them
 
 
 @functools.cache
@@ -28,11 +24,6 @@ def _archive(commit: str) -> bytes:
 def earlier_command(module: str) -> list[str]:
     """The command line that runs the `main` of a module, in the release that `start_release` has put on the node."""
     return [f"{_PLACE}/bin/python", "-I", "-c", f"import sys, {module}; sys.exit({module}.main())"]
-
-
-def start_first_release(node: Node) -> NodeProcess:
-    """Start the omdiscd of release 0.1.0."""
-    return start_release(node, FIRST_RELEASE)
 
 
 def start_release(node: Node, commit: str) -> NodeProcess:
