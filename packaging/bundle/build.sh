@@ -25,7 +25,7 @@ pack_archive() {
     name=openmosix-$("$root/.venv/bin/python" "$root/setup/version.py")
     install -D "$here/install" "$work/$name/install"
     cp -al "$tree/usr/lib/openmosix" "$work/$name/library"
-    (cd "$root" && cp -R --parents LICENSE README.md docs/*.md docs/*.svg docs/admin docs/dev docs/user docs/man/*.[1-8] \
+    (cd "$root" && cp -R --parents LICENSE README.md CHANGELOG.md docs/*.md docs/*.svg docs/admin docs/dev docs/user docs/man/*.[1-8] \
         examples/Makefile examples/part.c examples/analysis.* examples/simulate init.d scripts \
         setup/*.sh packaging/completions packaging/firewall packaging/grafana packaging/prometheus packaging/*.rules \
         packaging/network-manager-pre-down.sh packaging/profile.d-openmosix.sh "$work/$name")
