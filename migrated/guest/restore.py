@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from migrated.core.reasons.staying import Why
+from migrated.core.rseq_area import NO_FLAGS
 from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.body import BodyMaker
 from migrated.guest.migrate_in import next_order
@@ -14,7 +15,7 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.droppable import adapt_droppable
 from migrated.images.pagemap import remove_pages
-from migrated.images.rseq import has_oversized_rseq
+from migrated.images.rseq import has_oversized_rseq, unknown_flags
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
 from migrated.images.vector_registers import has_data_beyond
 from migrated.jail.jail import Jail
@@ -100,6 +101,8 @@ class CriuBodyMaker(BodyMaker):
         jail = self._guest.jail
         check_files(self._images, arrival.host_pids, self._guest.served_jail)
         write, size_bytes = self._deferred.add if self._defers else write_protected, save_area_bytes(this_processor())
+        for name, address in unknown_flags(self._images):
+            write(arrival.host_pids[name], address, NO_FLAGS)
         for pid in jail.pids():
             complete_proxy(pid, write)
             if arrival.prepare.had_other_layout and not enlarge_save_area(pid, size_bytes, write):

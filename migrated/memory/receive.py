@@ -20,6 +20,7 @@ import msgspec
 
 from migrated.core.page_runs import Extent, Run, union
 from migrated.images.pagemap import ParentSnapshot
+from migrated.images.rseq import rseq_fields
 from migrated.linux.fork_child import Child
 from migrated.memory.deferred_writes import DeferredWrites
 from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan
@@ -123,6 +124,7 @@ class StreamedMemory(Memory):
         """Read the plan, free the stale pages, and complete the parent snapshot."""
         plan = self._plan = msgspec.msgpack.decode((images / PLAN_IMAGE).read_bytes(), type=MemoryPlan)
         snapshot = ParentSnapshot(images, plan.snapshot) if plan.snapshot else None
+        self._sink.spared = rseq_fields(images)
         self._sink.snapshot.set_result(snapshot)
 
         def sort_staged() -> None:
@@ -154,7 +156,7 @@ class StreamedMemory(Memory):
 
         def write(number: int) -> None:
             for name, all_steps in steps.items():
-                with ProcessMemory(pids[name], defer=self._sink.defer) as memory:
+                with self._sink.open(name, pids[name]) as memory:
                     _move(all_steps[number::writers], memory.write)
 
         writing = [self._use_staging(partial(write, number)) for number in range(writers)]
@@ -186,6 +188,8 @@ class _LastPassSink:
         self.targets: Future[Mapping[int, int]] = Future()
         self.snapshot: Future[ParentSnapshot | None] = Future()
         self.defer: WriteMemory | None = None
+        self.spared: Mapping[int, Sequence[Run]] = {}
+        """By PID at home, what the kernel has written into the copy, and must find there again."""
         self._opened: dict[int, ProcessMemory] = {}
         self._lock = threading.Lock()
 
@@ -201,6 +205,9 @@ class _LastPassSink:
             raise StreamBroken(f"memory arrived for process {pid}, which is not in the tree")
         target.write(runs, data)
 
+    def open(self, name: int, pid: int) -> ProcessMemory:
+        return ProcessMemory(pid, defer=self.defer, spared=self.spared.get(name, ()))
+
     def cancel(self) -> None:
         self.targets.cancel()
         self.snapshot.cancel()
@@ -213,7 +220,7 @@ class _LastPassSink:
         pids = self.targets.result()
         with self._lock:
             if name in pids and name not in self._opened:
-                self._opened[name] = ProcessMemory(pids[name], defer=self.defer)
+                self._opened[name] = self.open(name, pids[name])
             return self._opened.get(name)
 
 
