@@ -61,7 +61,8 @@ def cluster(base: Path) -> Iterator[Path]:
 
 def cluster_server(base: Path) -> contextlib.AbstractContextManager[None]:
     cluster_key.make(base / "cluster.key")
-    return _running("server_main", ServerSpec(node=2, address="127.0.0.1", port=MFS_PORT, etc_dir=str(base)))
+    spec = ServerSpec(node=2, address="127.0.0.1", port=MFS_PORT, etc_dir=str(base), same_people=True)
+    return _running("server_main", spec)
 
 
 @contextlib.contextmanager

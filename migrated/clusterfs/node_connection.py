@@ -23,6 +23,7 @@ from migrated.mfs.client.device import FuseDevice
 from migrated.mfs.protocol.fuse_constants import UNANSWERED
 from migrated.mfs.protocol.fuse_structs import HEADER
 from migrated.mfs.protocol.fuse_wire import error_reply
+from migrated.mfs.protocol.requesters import Requester, introduction
 from migrated.mfs.protocol.sequence import Counts
 from migrated.wire.tls_streams import tune
 from omprotocol.certificates import node_name
@@ -49,14 +50,21 @@ class Branch:
         self._notify_blocking = slowly
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[bytes] = deque()  # requests waiting for buffer space; the kernel limits their number
+        self._requester: Requester | None = None
         self._line: ProxyConnection | None = None
         self._stream_fd = -1
         self._is_writing = False
         self._flush_timer: asyncio.TimerHandle | None = None
         self._ended: asyncio.Future[ProxyEndReason] = self._loop.create_future()
 
-    def forward(self, message: bytes) -> bool:
-        """Forward one complete request.  Returns whether another is likely to follow soon."""
+    def forward(self, message: bytes, requester: Requester | None = None) -> bool:
+        """Forward one complete request.  Returns whether another is likely to follow soon.
+
+        `requester` is needed unless the request is root's or the kernel's own.
+        """
+        if requester is not None and requester != self._requester:
+            self._requester = requester
+            self._waiting.append(introduction(requester))
         self._waiting.append(message)
         return self._step()
 

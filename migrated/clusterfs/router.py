@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from migrated.clusterfs.callers import Callers
 from migrated.clusterfs.entry_link import UNLISTED_NAME
 from migrated.clusterfs.inode_numbers import MAX_WRITE_BYTES, branch_of, crosses_branches, first_id
 from migrated.clusterfs.magic_links import NAMES, resolve_link
@@ -59,6 +60,7 @@ class Router:
         self._port = port
         self.context = context
         self._run_dir = run_dir
+        self._callers = Callers(own, run_dir)
         self._addresses: Mapping[int, str] = {}
         self._root = RootDirectory(lambda: self._addresses)
         self._serial = itertools.count(1)
@@ -96,7 +98,7 @@ class Router:
                 body = memoryview(data)[HEADER_BYTES:]
                 if crosses_branches(header.opcode, header.nodeid, body):
                     raise OSError(errno.EXDEV, "these are files of two nodes")
-                return self._holds_for_recall(header, body, branch.node) or branch.forward(data)
+                return self._holds_for_recall(header, body, branch.node) or self._forward(branch, header, data)
             answer = self._answer(header, data)
         except WireError:
             answer = error_reply(header.unique, errno.EINVAL)
@@ -105,6 +107,21 @@ class Router:
         if answer is not None and header.opcode not in UNANSWERED:
             self._device.send(answer)
         return True
+
+    def _forward(self, branch: Branch, header: Header, message: bytes) -> bool:
+        """Like `Branch.forward`, and tell the server who is asking.  Raises OSError."""
+        if not header.uid or header.opcode in UNANSWERED:
+            return branch.forward(message)
+        if (requester := self._callers.known(header)) is not None:
+            return branch.forward(message, requester)
+        assert self._tasks is not None
+        self._tasks.create_task(self._forward_with_name(branch, header, message), name=f"name of {header.uid}")
+        return False
+
+    async def _forward_with_name(self, branch: Branch, header: Header, message: bytes) -> None:
+        branch.forward(message, await self._callers.look_up(header.uid))
+        if branch.number not in self._branches:  # it was lost meanwhile
+            branch.fail_waiting()
 
     def _holds_for_recall(self, header: Header, body: memoryview, node: int) -> bool:
         if node == self._own or header.opcode == Opcode.IOCTL or not changes_something(header.opcode, body):
@@ -162,7 +179,7 @@ class Router:
             gid=header.gid,
             pid=header.pid,
         )
-        branch.forward(lookup)
+        self._forward(branch, header, lookup)
         return None
 
     def _branch_to(self, node: int) -> Branch:

@@ -19,11 +19,13 @@ import msgspec
 
 from migrated.clusterfs.handshakes import FilesClient, Handshakes
 from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, MAX_WRITE_BYTES
+from migrated.core.same_people import SamePeople
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.spawn import tell_pid
 from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
+from migrated.mfs.server.impersonation import AccountRule
 from migrated.mfs.server.server import serve
 from omprotocol.certificates import Identity, server_context
 from omprotocol.cluster_key import load
@@ -42,6 +44,7 @@ class ServerSpec(msgspec.Struct):
     address: str
     port: int
     etc_dir: str
+    same_people: SamePeople = False
 
 
 def main() -> int:
@@ -64,14 +67,14 @@ def main() -> int:
         elif len(clients) >= MAX_CLIENTS:
             log.warning("mfs.too_many", extra={"from": new.address, "clients": len(clients)})
         else:
-            job = functools.partial(_serve, new, first_id, spec.node)
+            job = functools.partial(_serve, new, first_id, spec)
             clients.append(fork_child("mfs-files", {new.stream.fileno()}, job))
         new.stream.close()  # sends nothing, so the child can go on with the TLS session
     return 0
 
 
-def _serve(client: FilesClient, first_id: int, own: int) -> int:
-    options = ServerConfig(ServerMode.CLUSTER, max_write=MAX_WRITE_BYTES, first_id=first_id, node=own)
-    end = serve(client.stream, Export(for_everybody=True), options)
+def _serve(client: FilesClient, first_id: int, spec: ServerSpec) -> int:
+    options = ServerConfig(ServerMode.CLUSTER, max_write=MAX_WRITE_BYTES, first_id=first_id, node=spec.node)
+    end = serve(client.stream, Export(for_everybody=AccountRule(spec.node, client.node, spec.same_people)), options)
     log.info("mfs.client_gone", extra={"node": client.node, "why": end.value})
     return 0

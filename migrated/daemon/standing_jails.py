@@ -130,6 +130,7 @@ class StandingJails:
             protocol=offer.protocol,
             owner=offer.owner,
             account=account,
+            users=tuple(offer.users),
             silence_s=offer.silence_s,
             home=home,
             home_address=home_address,

@@ -66,7 +66,7 @@ class GuestCalls:
             await self._kernel.cover(jail.init_pid, has_proc=True)
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             if jail.spec.mfs is not None:
-                await self._mfs_changes.listen(run_dir, jail.init_pid)
+                await self._mfs_changes.listen(self._guest.spec, jail.init_pid)
             elif jail.spec.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
 

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from migrated.jail.guest_records import GuestSpec
+from migrated.jail.jail_users import JailUsers, published_users
 from omprotocol.timeouts import scaled
 
 _QUESTION: Final = struct.Struct("=2I")  # the thread, and the node whose file it is about to change
@@ -56,8 +58,8 @@ class ClusterChanges:
         self._on_change = on_change
         self._opened = contextlib.ExitStack()
 
-    async def listen(self, run_dir: Path, init_pid: int) -> None:
-        """Call this before anything runs in the jail of `init_pid`.  Raises OSError."""
+    async def listen(self, spec: GuestSpec, init_pid: int) -> None:
+        """Make the jail of `init_pid` known to the client.  Call this before anything runs in it.  Raises OSError."""
 
         async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             def end(error: int) -> None:
@@ -73,8 +75,10 @@ class ClusterChanges:
 
         # While it is open, no other namespace gets its number.
         self._opened.callback(os.close, namespace := os.open(f"/proc/{init_pid}/ns/uts", os.O_RDONLY | os.O_CLOEXEC))
-        path = _socket_path(run_dir, os.fstat(namespace).st_ino)
+        run_dir, number = Path(spec.run_dir), os.fstat(namespace).st_ino
+        path = _socket_path(run_dir, number)
         path.parent.mkdir(0o700, exist_ok=True)
+        self._opened.enter_context(published_users(run_dir, number, JailUsers(spec.home, dict(spec.users))))
         self._opened.callback(path.unlink, missing_ok=True)
         self._opened.callback((await asyncio.start_unix_server(take, path, backlog=socket.SOMAXCONN)).close)
 

@@ -174,6 +174,8 @@ class GuestSpec(msgspec.Struct):
     """Whether rounds of pre-copy may arrive before home connects."""
     home_id: str = ""
     """Home's node ID, if it has one."""
+    users: tuple[tuple[int, str], ...] = ()
+    """The uids of the process, each with its name at home."""
     has_other_account: bool = False
     """A uid of the guest is another user's here.  So it does not get this node's /mfs, which has that user's rights."""
     may_merge_pages: bool = False

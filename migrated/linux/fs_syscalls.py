@@ -178,6 +178,11 @@ def set_fs_ids(uid: int, gid: int) -> None:
     libc.setfsuid(uid)
 
 
+def fs_ids() -> tuple[int, int]:
+    """The file system user and group of this thread."""
+    return libc.setfsuid(-1) & 0xFFFFFFFF, libc.setfsgid(-1) & 0xFFFFFFFF
+
+
 def keep_capabilities(mask: int) -> None:
     """Permanently drop every capability of this thread except those in `mask` (bits below 32), by capset(2)."""
     head = struct.pack("=Ii", _CAPABILITY_VERSION_3, 0)

@@ -60,6 +60,7 @@ class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
     state_dir: str
     identity: Identity
     home_id: str = ""
+    users: tuple[tuple[int, str], ...] = ()
     has_other_account: bool = False
     other_accounts: tuple[str, ...] = ()
 

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 from msgspec import Meta
 
+from migrated.core.same_people import SamePeople
 from omdiscd.configuration.toml_mistakes import line_of, syntax_mistake, value_mistake
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.text_files import UNDECODABLE, place, read_text
@@ -70,6 +71,12 @@ class MembershipSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     suspicion_max_periods: Annotated[float, Meta(gt=0, le=600)] = scaled(6.0)
 
 
+class AccountsSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Section [accounts]: who the users of other nodes are on this one."""
+
+    same_people: SamePeople = False
+
+
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [steering]: what users of other nodes may do to this node's processes (docs/admin/security.md)."""
 
@@ -94,6 +101,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     network: NetworkSection = NetworkSection()
     membership: MembershipSection = MembershipSection()
+    accounts: AccountsSection = AccountsSection()
     steering: Steering = Steering()
     timeouts: Timeouts = Timeouts()
     balancing: dict[str, Any] = {}

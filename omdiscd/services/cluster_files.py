@@ -152,6 +152,7 @@ class ClusterFiles:
             address=node.address,
             port=node.config.network.mfs_port,
             etc_dir=str(node.paths.etc_dir),
+            same_people=node.config.accounts.same_people,
         )
 
     def _publish_nodes(self) -> None:

@@ -1,24 +1,28 @@
 """Lets users inspect and control processes on other nodes.
 
 The user's daemon forwards the request, and the target daemon checks it and runs the ordinary control verb. A remote
-user maps to the local user with the same uid and name, or to `NOBODY` if they differ. By default a remote administrator
-may control ordinary users' processes here, but not system processes.
+user is the local account of its uid only if `[accounts] same_people` says so. Otherwise it is a stranger: it owns
+only its guests, and its groups count for nothing. By default a remote administrator may control ordinary users'
+processes here, but not system processes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Annotated, Any
 
 import msgspec
 
+from migrated.core.same_people import is_same_person
+from migrated.linux.credentials import account_name
 from omdiscd.admin.process_verbs import check_steering
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
-from omprotocol.process_rows import FIRST_ORDINARY_UID, user_name
+from omprotocol.process_rows import FIRST_ORDINARY_UID, command_line
 from omprotocol.timeouts import scaled
 
 PEER_VERB = "user-asks"
@@ -62,7 +66,7 @@ class UsersElsewhere:
         node, verb, inner = whole(args, "node"), _verb(args), _inner(args)
         if node == self._node.own_node:
             return await self._verbs.handle(caller, verb, inner)
-        user = AskedUser(caller.uid, await asyncio.to_thread(user_name, caller.uid), caller.is_admin)
+        user = AskedUser(caller.uid, await asyncio.to_thread(account_name, caller.uid), caller.is_admin)
         body = {"verb": verb, "args": inner, "user": msgspec.to_builtins(user)}
         within_s = READING_S if verb in READING else STEERING_S
         return await self._node.call_peer(node, PEER_VERB, body, within_s, caller.progress)
@@ -74,25 +78,50 @@ class UsersElsewhere:
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The request names no valid user: {error}.", EXIT_USAGE) from None
         caller = await self._caller(user, peer)
+        if _is_stranger(caller) and "pid" in inner:
+            rows = (await self._verbs.handle(caller, "process.table", {"pid": inner["pid"]}))["rows"]
+            if any(_is_guest_of(row, user, peer) for row in rows):
+                caller = Caller(user.uid, NOBODY, 0, report=peer.progress)
         if verb in STEERING:
             if why_not := self._steering_refusal():
                 raise MosixError("permission", why_not, EXIT_REFUSED)
             check_steering(caller, inner)
         answer = await self._verbs.handle(caller, verb, inner)
+        if verb == "process.table" and _is_stranger(caller):
+            own = [row for row in answer["rows"] if _is_guest_of(row, user, peer)]
+            await asyncio.to_thread(_show_to_owner, own, is_for_sending=inner.get("guests") == "only")
         if verb == "process.table" and (why_not := self._steering_refusal()):
             answer["rows"] = [row | {"why_not": why_not} for row in answer["rows"]]
         return answer
 
     async def _caller(self, user: AskedUser, peer: PeerCaller) -> Caller:
         is_trusted = self._node.config.steering.from_other_nodes == "everything"
-        is_known = await asyncio.to_thread(user_name, user.uid) == user.name
+        name_here = await asyncio.to_thread(account_name, user.uid)
+        is_known = user.uid == 0 or is_same_person(self._node.config.accounts.same_people, user.name, name_here)
         uid = user.uid if is_known and (is_trusted or user.uid >= FIRST_ORDINARY_UID) else NOBODY
-        return Caller(uid, NOBODY, 0, is_admin=user.is_admin, report=peer.progress)
+        return Caller(uid, NOBODY, 0, is_admin=user.is_admin and is_known, report=peer.progress)
 
     def _steering_refusal(self) -> str:
         if self._node.config.steering.from_other_nodes != "nothing":
             return ""
         return f"Node {self._node.number} does not let users of other nodes control its processes ([steering])."
+
+
+def _is_stranger(caller: Caller) -> bool:
+    return caller.uid == NOBODY and not caller.is_admin
+
+
+def _is_guest_of(row: dict[str, Any], user: AskedUser, peer: PeerCaller) -> bool:
+    return bool(row["uid"] == user.uid and peer.node in (row["guest"], row["jail_of"]))
+
+
+def _show_to_owner(rows: list[dict[str, Any]], *, is_for_sending: bool) -> None:
+    """Complete the rows of a stranger's own guests, which were listed as another user's.  Blocks."""
+    for row in rows:
+        with contextlib.suppress(OSError):  # it has ended
+            row["command"] = command_line(row["pid"]) or row["name"]
+        if is_for_sending or not row["guest"]:
+            row["why_not"] = ""
 
 
 def _verb(args: dict[str, Any]) -> str:

@@ -16,7 +16,7 @@ from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, request
 from migrated.mfs.server.dispatch import ServedConnection
-from migrated.mfs.server.impersonation import Impersonator
+from migrated.mfs.server.impersonation import AccountRule, Impersonator
 from migrated.mfs.server.session import ServerSession
 
 _BYTES = 1 << 20
@@ -43,9 +43,8 @@ class Ends:
 
     def __init__(self, root: Path, *, for_everybody: bool = False, believed_s: float = 600.0) -> None:
         options = ServerConfig(ServerMode.BODY if not for_everybody else ServerMode.PLAIN, cache_s=believed_s)
-        self.session = ServerSession(
-            os.open(root, os.O_PATH), options, flush=False, asker=Impersonator() if for_everybody else None
-        )
+        asker = Impersonator(AccountRule(own=1, client=2)) if for_everybody else None
+        self.session = ServerSession(os.open(root, os.O_PATH), options, flush=False, asker=asker)
         os.chdir("/proc/self/fd")
         self.connection = ServedConnection(self.session)
         self._kernel, self._device = socket.socketpair(type=socket.SOCK_SEQPACKET)

@@ -135,7 +135,7 @@ class StandingShim:
             await self._kernel.cover(jail.init_pid, has_proc=False)
             jail.proc_covers = proc_covers()
             if spec.mfs is not None:
-                await self._mfs_changes.listen(run_dir, jail.init_pid)
+                await self._mfs_changes.listen(self._spec, jail.init_pid)
             elif order.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))

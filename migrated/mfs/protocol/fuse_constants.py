@@ -75,9 +75,13 @@ class Opcode:
     TMPFILE: Final = 51
     STATX: Final = 52
     COPY_FILE_RANGE_64: Final = 53
+    REQUESTER: Final = 1 << 16
+    """Not the kernel's: see requesters."""
 
 
-UNANSWERED: Final = frozenset({Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.INTERRUPT, Opcode.NOTIFY_REPLY})
+UNANSWERED: Final = frozenset(
+    {Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.INTERRUPT, Opcode.NOTIFY_REPLY, Opcode.REQUESTER}
+)
 """Requests after which the kernel does not wait for an answer."""
 
 

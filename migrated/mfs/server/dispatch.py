@@ -54,6 +54,7 @@ from migrated.mfs.protocol.fuse_wire import (
 )
 from migrated.mfs.protocol.open_leases import is_open_report
 from migrated.mfs.protocol.programs_32_bit import Program32Bit
+from migrated.mfs.protocol.requesters import introduced
 from migrated.mfs.protocol.root_mark import is_roots
 from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
@@ -169,7 +170,7 @@ class ServedConnection:
         return b"" if rosters is None else rosters.table.take(time.monotonic())
 
     def answer(self, message: memoryview) -> None:
-        """Carry out one whole request and append its reply; raises WireError only for a broken header."""
+        """Carry out one request and append its reply; raises WireError only for a broken header or requester."""
         header = HEADER.unpack(message)
         opcode = header.opcode
         session = self.session
@@ -181,6 +182,10 @@ class ServedConnection:
         if opcode == Opcode.NOTIFY_REPLY:
             if watch is not None and watch.order is not None:
                 watch.order.echoed(header.unique)
+            return
+        if opcode == Opcode.REQUESTER:
+            if session.impersonator is not None:
+                session.impersonator.requester = introduced(header, body)
             return
         if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
             ops_names.forget(session, header, body)

@@ -19,6 +19,7 @@ from migrated.linux.disks.file_systems import file_system_named
 from migrated.linux.disks.quotas import keep_quotas_readable
 from migrated.linux.limits.notify_account import NO_ACCOUNT, charged_uids
 from migrated.linux.procfs import open_own_mountinfo, parse_mounts
+from migrated.mfs.server.impersonation import AccountRule
 
 HIDDEN_TYPES: Final = frozenset(
     {
@@ -70,7 +71,7 @@ class Export:
     pid: int | None = None
     root: str = "/"
     credentials: Credentials | None = None
-    for_everybody: bool = False
+    for_everybody: AccountRule | None = None
     hidden_types: frozenset[str] = field(default=HIDDEN_TYPES)
 
     def enter(self, as_root: Callable[[], None] = lambda: None) -> tuple[int, bool]:
@@ -96,7 +97,7 @@ class Export:
             os.close(fds_fd)
         as_root()
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
-        if self.for_everybody:
+        if self.for_everybody is not None:
             fs_syscalls.keep_capabilities(_FOR_EVERYBODY)
         else:
             _become(self.credentials)

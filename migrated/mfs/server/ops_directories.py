@@ -37,6 +37,8 @@ def opendir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     try:
         fd = session.open_retrying(str(node.fd), os.O_RDONLY | os.O_DIRECTORY)
     except PermissionError:
+        if session.impersonator is not None:
+            raise
         # The host's kernel has checked the user's permissions, so this is CRIU opening a process's working directory.
         # The descriptor that it gets cannot be read.
         fd = os.dup(node.fd)

@@ -30,7 +30,7 @@ def look_up_all(
     cached, uncached = (seconds, seconds, nanoseconds, nanoseconds), (0, seconds, 0, nanoseconds)
     parts: list[bytes] = []
     ids, nodes, statuses = {}, [], []
-    is_crowded = table.crowded
+    is_crowded, is_guarded = table.crowded, session.guards_names(directory)
     is_unwatched = session.watch is not None and not session.watch.enter(directory) and session.lacks_watch(directory)
     for ino, position, kind, name in entries:
         slot = directory.id, name
@@ -43,7 +43,8 @@ def look_up_all(
             parts.append(dirent_plus(None, ino, position, kind, name))
             continue
         node, status = found
-        is_uncached = node.kind == stat.S_IFSOCK or node.key in session.uncached_names  # see Session.entry
+        # See Session.entry.
+        is_uncached = is_guarded or node.kind == stat.S_IFSOCK or node.key in session.uncached_names
         if node.kind == stat.S_IFDIR and session.lacks_watch(node):
             times = 0, 0, 0, 0
         elif lease(node, status, slot if may_promise and not is_uncached else None, now):

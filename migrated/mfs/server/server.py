@@ -117,7 +117,7 @@ def serve(
 
     with keeping_parent_death_signal():
         root_fd, flush_matters = view.enter(reopen_shared_files)
-    asker = Impersonator() if view.for_everybody else None
+    asker = None if view.for_everybody is None else Impersonator(view.for_everybody)
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

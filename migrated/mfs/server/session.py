@@ -33,7 +33,7 @@ from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_use
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
 from migrated.mfs.server.caching.write_credits import Credits
-from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
+from migrated.mfs.server.impersonation import Impersonator, is_searched_alike
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.open_file import ServedFile
@@ -110,7 +110,7 @@ class ServerSession:
         long_s = COMPILER_LEASE_S if options.mode is ServerMode.COMPILER else LONG_LEASE_S
         self.standing_leases = StandingLeases(self.nodes, period_s, long_s) if options.is_standing else None
         self.standing_opens = None if self.standing_leases is None else StandingOpens(self.standing_leases)
-        self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s)
+        self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s, self.guards_names)
         self.watch = Invalidator(period_s, self.attr_leases) if options.watches else None
         self.offers: ContentOffers | None = None
         self.lookups: LookupJournal | None = None
@@ -291,16 +291,20 @@ class ServerSession:
             st.st_ctime_ns % _NS,
             mode,
             links,
-            uid,
+            uid if self.impersonator is None else self.impersonator.shown_owner(uid),
             gid,
             encode_dev(os.major(rdev), os.minor(rdev)) if rdev else 0,
             st.st_blksize,
             0,
         )
 
+    def guards_names(self, directory: Inode) -> bool:
+        """Whether each use of a name in the directory must reach the server, which alone knows who may search it."""
+        return self.impersonator is not None and not is_searched_alike(directory)
+
     def may_lease(self, directory: Inode) -> bool:
         """Whether names in the directory may get attribute leases. Home cannot check each access to a leased name."""
-        return self.attr_leases.are_enabled and (self.impersonator is None or is_searched_by_mode(directory))
+        return self.attr_leases.are_enabled and not self.guards_names(directory)
 
     def lacks_watch(self, node: Inode) -> bool:
         """Whether the kernel must not cache the node, since no invalidation would come for want of an inotify watch."""
@@ -312,6 +316,7 @@ class ServerSession:
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
         kernel to cache the name, so that it looks the name up again at the next use.
         """
+        is_passing |= slot is None and node.parent is not None and self.guards_names(node.parent)
         if self.lacks_watch(node):
             entry, attr, slot = (0, 0), (0, 0), None
         elif is_passing or node.kind == SOCKET or node.key in self.uncached_names:  # a socket may be unbound

@@ -107,7 +107,8 @@ def test_the_timeline_has_each_file_of_a_build_for_its_owner_only(lab: Cluster) 
     home.wait_for(lambda: all(one["ended"] for one in stays()), "the end of all runs")
     assert {(one["program"], one["uid"], one["began"] < one["ended"]) for one in stays()} == {("gcc", 1000, True)}
     for node in home, host:
-        for user, files in ("om", set(SOURCES)), ("nobody", set()):
+        for user in "om", "nobody":
+            files = set(SOURCES) if (node, user) == (home, "om") else set()  # the host's om is a stranger at home
             seen = ask_as(user, node, "node.ask", node=1, verb="timeline")["stays"]
             assert {one["file"] for one in seen} & set(SOURCES) == files
             assert any(one["program"] == "gcc" for one in seen)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+from collections.abc import Iterator
 from functools import partial
 
 import pytest
@@ -13,6 +14,8 @@ from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.clusters import ask as request
+from tests.support.clusters import wait_for_map
 from tests.support.placed_lab import processes_named, send_signal
 from tests.support.tiers import slow
 
@@ -44,8 +47,28 @@ def says(node: Node, script: str, user: str | None = None) -> str:
     return node.run(["sh", "-c", f"exec 2>&1; {script}"], user=user, check=False).stdout.strip()
 
 
-def test_a_user_has_only_the_permissions_of_the_remote_account(everywhere: Cluster) -> None:
-    home, other = everywhere.nodes[1], everywhere.nodes[2]
+@pytest.fixture
+def declared(everywhere: Cluster) -> Iterator[Cluster]:
+    """Node 2 takes om of the other nodes for its own."""
+    other = everywhere.nodes[2]
+    usual = other.path_of(CONFIG).read_text()
+
+    def reload(settings: str) -> None:
+        other.path_of(CONFIG).write_text(settings)
+        boot_id = request(other, "status")["boot_id"]
+        assert request(other, "reload")["changed"]
+        other.wait_for(lambda: request(other, "status")["boot_id"] != boot_id, "the restart")
+        wait_for_map(everywhere)
+        for node in everywhere.nodes.values():
+            node.wait_for(partial(shows_all, node), "the files of all nodes")
+
+    reload(f'{usual}[accounts]\nsame_people = ["om"]\n')
+    yield everywhere
+    reload(usual)
+
+
+def test_a_declared_user_has_only_the_permissions_of_the_remote_account(declared: Cluster) -> None:
+    home, other, third = declared.nodes.values()
     secret = other.path_of("/home/user/of-root")
     secret.write_text("secret")
     secret.chmod(0o600)
@@ -59,7 +82,21 @@ def test_a_user_has_only_the_permissions_of_the_remote_account(everywhere: Clust
     assert says(home, "echo text > /mfs/2/home/user/made; mkdir -m 700 /mfs/2/home/user/inner", "om") == ""
     made = os.stat(other.path_of("/home/user/made"))
     assert (made.st_uid, made.st_gid, made.st_size) == (1000, 1000, 5)
-    assert says(home, "mv /mfs/2/home/user/made /mfs/3/home/user/moved && cat /mfs/3/home/user/moved", "om") == "text"
+    other.path_of("/home/user/made").chmod(0o600)
+    with start(home, PYTHON, "/tmp/answers.py", user="om") as guest:
+        migrate(home, guest, 3, "om")
+        assert [ask(guest, f"read /mfs/{path}") for path in ("2/home/user/made", "here/tmp/which")] == [
+            "text",
+            "node 3",
+        ]
+    accounts = third.path_of("/etc/passwd")
+    usual = accounts.read_text()
+    try:
+        accounts.write_text(usual.replace("\nom:", "\neva:"))
+        third.wait_for(lambda: "denied" in says(third, "cat /mfs/2/home/user/made", "eva"), "the denial for eva")
+    finally:
+        accounts.write_text(usual)
+    assert says(home, "mv /mfs/2/home/user/made /mfs/3/tmp/moved && cat /mfs/3/tmp/moved", "om") == "text"
     assert not other.path_of("/home/user/made").exists()
     assert says(home, "rmdir /mfs/2/home/user/inner && ls /mfs/2/home/user", "om") == "of-root"
     assert says(home, f"find /mfs/2/proc /mfs/2{MOUNT_POINT} -mindepth 1", "om") == ""

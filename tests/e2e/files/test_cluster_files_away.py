@@ -41,6 +41,13 @@ def test_the_first_jail_of_a_new_host_has_its_mount(lab: PlacedLab) -> None:
     assert placed_shell_says(lab, f"cat {WHICH}") == "node 2"
 
 
+def test_a_placed_job_is_its_user_at_home_and_a_stranger_on_its_host(lab: PlacedLab) -> None:
+    for node in (lab.home, lab.host):
+        node.run(["sh", "-c", "umask 77; cat /tmp/which > /tmp/private"], user="om")
+    said = placed_shell_says(lab, f"cat /mfs/home/tmp/private /mfs/here/tmp/private {WHICH}")
+    assert said.splitlines() == ["node 1", "cat: /mfs/here/tmp/private: Permission denied", "node 2"]
+
+
 def test_a_placed_walker_finds_no_node(lab: PlacedLab) -> None:
     found = placed_shell_says(lab, f"find /mfs /run/openmosix/mnt -maxdepth 3; cat {WHICH}")
     assert found.splitlines() == ["/mfs", "/run/openmosix/mnt", "/run/openmosix/mnt/mfs", "node 2"]

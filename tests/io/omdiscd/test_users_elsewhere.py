@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -11,14 +12,15 @@ from typing import Any, cast
 
 import pytest
 
+from migrated.core.same_people import SamePeople
 from omdiscd.admin import process_verbs
 from omdiscd.admin.interfaces import GuestHere, MoveTarget
 from omdiscd.admin.processes import ProcessSettings
 from omdiscd.cluster.node import ThisNode
-from omdiscd.configuration.config import Config, Steering
+from omdiscd.configuration.config import AccountsSection, Config, Steering
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.services.users_elsewhere import NOBODY, UsersElsewhere
+from omdiscd.services.users_elsewhere import NOBODY, STEERING, UsersElsewhere
 from omprotocol.errors import MosixError
 from omprotocol.process_rows import command_line, user_name
 from tests.support.fake_cluster import FakeMigration
@@ -33,8 +35,8 @@ STRANGER = Caller(ORDINARY + 1, 100, 1)
 class TwoNodes:
     """Node 1, where users ask, and node 2, whose processes are those of this machine."""
 
-    def __init__(self, policy: Any = "users") -> None:
-        self.config = Config(steering=Steering(from_other_nodes=policy))
+    def __init__(self, policy: Any = "users", same_people: SamePeople = True) -> None:
+        self.config = Config(accounts=AccountsSection(same_people), steering=Steering(from_other_nodes=policy))
         self.here, self.there = Registry(), Registry()
         self._peers = PeerRegistry()
         self.number = self.own_node = 1
@@ -90,7 +92,39 @@ def system() -> Iterator[Sleeper]:
     made.end()
 
 
+@pytest.fixture(autouse=True)
+def accounts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This machine need not have an ordinary account."""
+    monkeypatch.setattr("omdiscd.services.users_elsewhere.account_name", lambda uid: f"user{uid}")
+
+
 pytestmark = pytest.mark.root
+
+
+@pytest.mark.parametrize("same_people", [AccountsSection().same_people, ("user1001",)])
+async def test_an_undeclared_account_is_a_stranger_whatever_its_groups(
+    sleeper: Sleeper, same_people: SamePeople
+) -> None:
+    nodes, who = TwoNodes(same_people=same_people), {"pid": sleeper.pid, "start": sleeper.start}
+    for caller in (OWNER, GROUP):
+        for verb in sorted(STEERING):
+            with pytest.raises(MosixError, match="another user"):
+                await nodes.ask(caller, verb, name="SIGKILL", value=1, set={"lock": 1}, to="home", **who)
+        assert "secret" not in (await nodes.ask(caller, "process.table", pid=sleeper.pid))["rows"][0]["command"]
+    await nodes.ask(ROOT, "process.signal", name="SIGCONT", **who)
+    await TwoNodes(same_people=("user1000",)).ask(OWNER, "process.signal", name="SIGCONT", **who)
+
+
+@pytest.mark.parametrize(("home", "is_own"), [(1, True), (3, False)])
+async def test_a_stranger_owns_the_guests_from_its_own_node(sleeper: Sleeper, home: int, is_own: bool) -> None:
+    nodes = TwoNodes(same_people=False)
+    nodes.migration.guest_list = [GuestHere(sleeper.pid, home, 77, ORDINARY)]
+    for caller, owns in ((OWNER, is_own), (STRANGER, False)):
+        [row] = (await nodes.ask(caller, "process.table", guests="only"))["rows"]
+        assert (not row["why_not"], "secret" in row["command"]) == (owns, owns)
+        with contextlib.nullcontext() if owns else pytest.raises(MosixError, match="another user"):
+            await nodes.ask(caller, "guest.send", to="home", pid=sleeper.pid, start=sleeper.start)
+    assert nodes.sent == [(sleeper.pid, "home")] * is_own
 
 
 async def test_the_owner_steers_and_a_stranger_does_not(sleeper: Sleeper) -> None:
@@ -135,7 +169,7 @@ async def test_the_same_uid_under_another_name_is_another_user(
 ) -> None:
     nodes = TwoNodes()
     names = iter(["eva", "om"])  # at the node that asks, and at the one that is asked
-    monkeypatch.setattr("omdiscd.services.users_elsewhere.user_name", lambda _uid: next(names))
+    monkeypatch.setattr("omdiscd.services.users_elsewhere.account_name", lambda _uid: next(names))
     with pytest.raises(MosixError, match="another user"):
         await nodes.ask(OWNER, "process.signal", name="SIGKILL", pid=sleeper.pid, start=sleeper.start)
 

@@ -8,6 +8,7 @@ network file system. `now` is in monotonic seconds.
 
 from __future__ import annotations
 
+import functools
 import operator
 import os
 import stat
@@ -65,9 +66,15 @@ class _Lease:
 
 
 class AttrLeases:
-    """The attribute leases of one connection. A change is detected within `period_s`."""
+    """The attribute leases of one connection. A change is detected within `period_s`.
 
-    def __init__(self, nodes: NodeTable, period_s: float) -> None:
+    The leases in a directory end once it `is_guarded`: see `ServerSession.guards_names`.
+    """
+
+    def __init__(
+        self, nodes: NodeTable, period_s: float, is_guarded: Callable[[Inode], bool] = lambda _: False
+    ) -> None:
+        self._is_guarded = is_guarded
         self.held_s = ATTR_LEASE_S
         self.are_enabled = 0 < period_s < ATTR_LEASE_S
         self.expiry = NameExpiry(nodes)
@@ -146,13 +153,14 @@ class AttrLeases:
     def poll(self, now: float) -> bytes:
         """Check a batch of due leases, and return the invalidations to send. Blocks as long as stat(2) does."""
         if self._due and self._due[0][0] <= now:
+            is_guarded = functools.cache(self._is_guarded)
             for _ in range(min(len(self._due), _CHECK_BATCH)):
                 if self._due[0][0] > now + _EARLY * self._period_s:
                     break
                 slot = self._due.popleft()[1]
                 lease = self._leases.pop(slot)
                 # The lease ends later for the kernel, which counts from the arrival of the reply.
-                if lease and now < lease.until_s + self._period_s and self._revalidate(slot, lease):
+                if lease and now < lease.until_s + self._period_s and self._revalidate(slot, lease, is_guarded):
                     self._keep(slot, lease, now)
         invalidations = bytes(self._invalidations)
         self._invalidations.clear()
@@ -163,13 +171,17 @@ class AttrLeases:
             self._due.append((now + self._period_s, slot))
         self._leases[slot] = lease
 
-    def _revalidate(self, slot: Slot, lease: _Lease) -> bool:
+    def _revalidate(self, slot: Slot, lease: _Lease, is_guarded: Callable[[Inode], bool]) -> bool:
         """Queue invalidations for whatever has changed. Returns whether the name is still valid."""
         directory, name = slot
         if self.nodes.known(lease.node.id) is None:
             return False
         if (status := self.nodes.status_at(directory, name, lease.node)) is None:
             self._invalidations += self.expiry.message(directory, name, lease.node.id)
+            self._invalidate_attributes(lease)
+            return False
+        if is_guarded(self.nodes.get(directory)):
+            self._invalidations += invalidate_name(directory, name, expire_only=self.expiry.has_expire_only)
             self._invalidate_attributes(lease)
             return False
         if facts_of(status) != lease.facts:

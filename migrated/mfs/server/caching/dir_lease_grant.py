@@ -67,6 +67,9 @@ class GrantSession(Protocol):
     def cache_s(self, node: Inode) -> float:
         """How long the host's kernel may cache what it is sent about `node` now."""
 
+    def guards_names(self, directory: Inode) -> bool:
+        """Whether each use of a name in the directory must reach the server."""
+
     def may_lease(self, directory: Inode) -> bool:
         """Whether names in the directory may get attribute leases."""
 
@@ -152,6 +155,8 @@ class DirLeaseGranter:
         return is_quiet
 
     def _can_watch(self, directory: Inode) -> bool:
+        if self._session.guards_names(directory):
+            return False
         watch = self._session.watch
         return (watch is None or watch.enter(directory)) and file_system_of(directory.fd).is_watched
 

@@ -22,7 +22,7 @@ from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, invalidate_attri
 from migrated.mfs.server.caching import attr_leases
 from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, AttrLeases
 from migrated.mfs.server.dispatch import ServedConnection
-from migrated.mfs.server.impersonation import Impersonator
+from migrated.mfs.server.impersonation import AccountRule, Impersonator
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.session import ServerSession
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, eventually, in_child, in_lab, mounted
@@ -185,9 +185,10 @@ def test_a_multi_user_server_grants_no_lease_where_groups_decide(
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        connection = ServedConnection(ServerSession(root_fd, ServerConfig(), flush=False, asker=Impersonator()))
+        asker = Impersonator(AccountRule(own=1, client=2))
+        connection = ServedConnection(ServerSession(root_fd, ServerConfig(), flush=False, asker=asker))
         connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))
         _, _, name_s, attributes_s, _, _ = ENTRY_HEAD.unpack(connection.take(), REPLY_HEADER_BYTES)
-        assert name_s == attributes_s == (ATTR_LEASE_S if is_promised else 1)
+        assert (name_s, attributes_s) == ((ATTR_LEASE_S, ATTR_LEASE_S) if is_promised else (0, 1))
 
     in_child(work)

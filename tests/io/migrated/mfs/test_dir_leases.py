@@ -293,13 +293,12 @@ def test_an_unreadable_directory_gets_no_lease(run: Run) -> None:
 
 def test_a_lease_serves_only_its_user_and_only_while_permitted(run: Run) -> None:
     def work() -> None:
-        os.chown(HOME, USER, USER)
-        HOME.chmod(0o700)
+        HOME.chmod(0o755)
         ends = busy(Ends(HOME, for_everybody=True), USER)
-        assert [ends.look_up(name, USER + 1).error for name in ("told", "never")] == [errno.EACCES] * 2
+        assert ends.look_up("never", USER + 1).is_homes
         assert not ends.look_up("never", USER).is_homes
         ask_something_else(ends)  # as root
-        os.chown(HOME, 0, 0)
+        HOME.chmod(0o700)
         ask_something_else(ends)
         assert [ends.look_up(name, USER).error for name in ("other", "never")] == [errno.EACCES] * 2
 

@@ -1,0 +1,49 @@
+"""Finds out who makes a request to /mfs: a user of this node, or a guest, which counts as its user at home."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from pathlib import Path
+from typing import Final
+
+from migrated.jail.jail_users import users_of_jail
+from migrated.linux.credentials import account_name
+from migrated.mfs.protocol.fuse_structs import Header
+from migrated.mfs.protocol.requesters import Requester
+from omprotocol.timeouts import scaled
+
+log = logging.getLogger(__name__)
+
+_FRESH_S: Final = 1.0
+_NAME_SERVICE_S: Final = scaled(5.0)
+_NAMES_MAX: Final = 4096
+
+
+class Callers:
+    """The callers on node `own`."""
+
+    def __init__(self, own: int, run_dir: Path) -> None:
+        self._own = own
+        self._run_dir = run_dir
+        self._names: dict[int, tuple[float, str]] = {}
+
+    def known(self, header: Header) -> Requester | None:
+        """Who has made the request; None if that takes `look_up`.  Raises OSError."""
+        if (jail := users_of_jail(self._run_dir, header.pid)) is not None:
+            return Requester(header.uid, jail.home, jail.names.get(header.uid, ""))
+        until_s, name = self._names.get(header.uid, (0.0, ""))
+        return Requester(header.uid, self._own, name) if time.monotonic() < until_s else None
+
+    async def look_up(self, uid: int) -> Requester:
+        """A user of this node.  It has no name if the name service is silent."""
+        try:
+            name = await asyncio.wait_for(asyncio.to_thread(account_name, uid), _NAME_SERVICE_S)
+        except TimeoutError:
+            log.warning("mfs.name_service_silent", extra={"uid": uid})
+            name = ""
+        if len(self._names) >= _NAMES_MAX:
+            self._names.clear()
+        self._names[uid] = time.monotonic() + _FRESH_S, name
+        return Requester(uid, self._own, name)
