@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
+import socket
 from collections.abc import Mapping
 
 from migrated.core.x86 import Call
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
+from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.scratch import receive_descriptor
 from migrated.ptrace.tracee import Tracee
 
@@ -17,12 +20,15 @@ def inject_descriptor(main: Tracee, pid: int, deputy: Deputy, fd: int) -> int:
 
     `main`: the deputy's prepared main thread. Raises OSError, ProcessGone.
     """
-    channel = DeputyChannel.open(pid, deputy)
-    try:
+    with contextlib.closing(DeputyChannel.open(pid, deputy)) as channel:
         channel.hand_over(fd)
-    finally:
-        channel.close()
-    return receive_descriptor(main, deputy.deputy_fd, deputy.stack)  # drops the commands that it has not read
+    try:
+        return receive_descriptor(main, deputy.deputy_fd, deputy.stack)  # drops the commands that it has not read
+    except OSError:
+        with socket.socket(fileno=copy_descriptor(pid, deputy.deputy_fd)) as end, contextlib.suppress(BlockingIOError):
+            while end.recv(1, socket.MSG_DONTWAIT):  # or the next injection would get this descriptor
+                pass
+        raise
 
 
 def inject_descriptor_at(main: Tracee, pid: int, deputy: Deputy, fd: int, numbers: Mapping[int, int]) -> None:

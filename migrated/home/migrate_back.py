@@ -92,18 +92,22 @@ class PlannedReturn:
         home.request.cancellation.check()
         home.step(State.HOME)
         await home.at("home-home")
-        for side in sides:
-            side.configure()
-        for side in sides:
-            side.requeue()
         sync_attributes(list(self.deputies), self.back.captured.attributes)
+
+        def last_step() -> None:
+            if is_failing(home.run_dir, f"home-last-step-{home.pid}"):
+                raise MosixError("fault-point", "a fault point is set")
+            for side in sides:
+                side.configure()
+            for side in sides:
+                side.requeue()
 
         def before_running() -> None:
             trace_returned(home, living)
             for side in sides:
                 side.let_go()
 
-        self.restore.finish(before_running)
+        self.restore.finish(before_running, last_step)
         self.new_children.close()
         self.back.is_home = True
         for notice in self.back.notices:

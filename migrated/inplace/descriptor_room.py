@@ -40,7 +40,7 @@ class DescriptorRoom:
         self._spares = {fd: next(free) for fd in sorted(deputy.own_fds) if fd in wanted}
         self._moved: dict[int, int] = {}
         self._limit = soft, hard = read_limits(pid)[resource.RLIMIT_NOFILE]
-        needed = max((*wanted, *self._spares.values()), default=0) + _TEMPORARY_FDS + 1
+        needed = max((*present, *wanted, *self._spares.values()), default=0) + _TEMPORARY_FDS + 1
         self._ceiling = hard if needed <= hard else max(hard, min(needed, _highest_limit()))
         self._needs_higher_limit = soft < min(needed, self._ceiling)
         self.in_the_way = [fd for fd, spare in self._spares.items() if spare >= self._ceiling]
@@ -53,8 +53,9 @@ class DescriptorRoom:
         elif self._needs_higher_limit:
             self._set_limit(main, self._ceiling, self._ceiling)
         for fd, spare in self._spares.items():
-            _move(main, fd, spare)
+            main.call(Call.DUP3, fd, spare, os.O_CLOEXEC)
             self._moved[fd] = spare
+            main.call(Call.CLOSE, fd)
         names = ("deputy_fd", "shim_fd", "signal_fd")
         numbers = {name: getattr(self._deputy, name) for name in names}
         return replace(self._deputy, **{name: self._moved.get(fd, fd) for name, fd in numbers.items()})
@@ -64,14 +65,14 @@ class DescriptorRoom:
         if self._needs_higher_limit:
             self._set_limit(main, *self._limit)
 
-    def undo(self, main: Tracee) -> Deputy:
-        """After a failed restore.  Returns the deputy's original record."""
+    def undo(self, main: Tracee) -> None:
+        """After a failed restore: give the deputy's own descriptors their former numbers."""
         while self._moved:
             fd, spare = self._moved.popitem()
-            _move(main, spare, fd)
+            main.call(Call.DUP3, spare, fd, os.O_CLOEXEC)
+            main.call(Call.CLOSE, spare)
         with contextlib.suppress(InjectedCallFailed):  # it has got the body's lower hard limit
             self.restore_limit(main)
-        return self._deputy
 
     def _set_limit(self, main: Tracee, soft: int, hard: int) -> None:
         main.write(self._deputy.stack, struct.pack("=2Q", soft, hard))
@@ -81,8 +82,3 @@ class DescriptorRoom:
 def _highest_limit() -> int:
     """The highest hard limit that this process can give to another; 0 if it cannot raise one."""
     return int(Path("/proc/sys/fs/nr_open").read_bytes()) if has_capability(CAP_SYS_RESOURCE) else 0
-
-
-def _move(main: Tracee, source: int, target: int) -> None:
-    main.call(Call.DUP3, source, target, os.O_CLOEXEC)
-    main.call(Call.CLOSE, source)

@@ -16,7 +16,7 @@ from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
 from migrated.deputy.create import Deputy
 from migrated.inplace.vdso_layout import vdso_parts
 from migrated.probe.maps import Mapping, read_layout, without
-from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _MOVE_THERE: Final = 3  # MREMAP_MAYMOVE | MREMAP_FIXED
 _FIXED_PRIVATE_ANONYMOUS: Final = 0x32
@@ -62,6 +62,10 @@ def out_of_the_way(deputy: Deputy, wanted: list[Mapping]) -> Deputy:
 
 
 def move_deputy(main: Tracee, deputy: Deputy, target: Deputy) -> None:
-    """Move the deputy's pages to the addresses in `target`.  Its threads must then be prepared again."""
+    """Move both of the deputy's pages to the addresses in `target`, or neither.  Then prepare its threads again."""
     move_pages(main, deputy.stack, PAGE_BYTES, target.stack)
-    move_pages(main, deputy.code, PAGE_BYTES, target.code)
+    try:
+        move_pages(main, deputy.code, PAGE_BYTES, target.code)
+    except InjectedCallFailed:
+        move_pages(main, target.stack, PAGE_BYTES, deputy.stack)
+        raise

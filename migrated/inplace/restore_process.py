@@ -1,12 +1,14 @@
 """Restore one process in place: write the body's memory and state into its deputy, which becomes the process again.
 
 The steps are `plan` (read-only), `begin` (threads and memory layout), `write_pages`, `put` and `finish`. Until the last
-part of `finish`, `abort` turns the process back into a deputy. If the shim dies in between, the kernel kills the
-half-restored process. `begin` and all later calls must come from the same thread.
+part of `finish`, `abort` turns the process back into the deputy that it was. So a step that changes what a deputy, a
+relay or the next plan depends on adds to `_undo`, and what cannot be undone comes last. If the shim dies in between,
+the kernel kills the half-restored process. `begin` and all later calls must come from the same thread.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import fcntl
 import os
@@ -15,27 +17,26 @@ import struct
 from collections.abc import Container, Iterator, Sequence
 from collections.abc import Mapping as Table
 from pathlib import Path
+from typing import ClassVar
 
 from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.file_locks import FLOCK, POSIX
-from migrated.core.page_runs import Run
+from migrated.core.page_runs import Run, union
 from migrated.core.reasons.returning import WhyNotBack
-from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
 from migrated.deputy.blob import CODE
-from migrated.deputy.channel import unread_signals
-from migrated.deputy.cmdline import show_own_arguments
+from migrated.deputy.cmdline import Names, read_names, show_names, show_own_arguments
 from migrated.deputy.create import Deputy, become_deputy, check_is_deputy
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
-from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.deputy_exec import exec_in_deputy
+from migrated.inplace.descriptor_backup import DescriptorBackup
 from migrated.inplace.descriptor_room import DescriptorRoom
 from migrated.inplace.displaced_watches import add_displaced, find_displaced
 from migrated.inplace.fd_diff import DescriptorPlan, duplicated_from, follow_renames, loses_lock, plan_descriptors
@@ -49,31 +50,39 @@ from migrated.inplace.replace_exe import (
     with_names_at_home,
 )
 from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
+from migrated.inplace.restore_signals import RestoredSignals
 from migrated.inplace.restore_state import (
     enter_directory,
+    open_path,
+    put_back_limits,
+    read_death_signal,
     restore_credentials,
+    restore_descriptors,
     restore_process_state,
     restore_thread_state,
     set_cloexec,
+    set_death_signal,
     start_timers,
+    stop_timers,
 )
 from migrated.inplace.restore_threads import match_threads
 from migrated.inplace.status_flags import set_status_flags
+from migrated.inplace.undo_steps import UndoSteps, leaves_call
 from migrated.inplace.vdso_layout import HomeLayout, home_layout
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.server.open_fd_access import Use, open_served, served_files
 from migrated.probe.fds import SET
-from migrated.probe.maps import Mapping, read_layout, read_mappings, read_status, read_threads, without
+from migrated.probe.maps import Mapping, read_layout, read_mappings, read_threads, without
 from migrated.probe.paths import read_path
-from migrated.ptrace.fd_state import ALL_NUMBERS, CREATION_FLAGS, is_same_open_file, read_open_files
+from migrated.ptrace.fd_state import ALL_NUMBERS, CREATION_FLAGS, is_same_open_file, read_limits, read_open_files
 from migrated.ptrace.guard_regions import set_guards
 from migrated.ptrace.madvise import restore_mlocks
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.restart_registers import resumable
 from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.seize import release_all, seize_all
-from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.tracee import CALL_TIMEOUT_S, Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
 from migrated.ptrace.vdso import read_vdso
 from migrated.ptrace.write_memory import write_memory
@@ -83,11 +92,17 @@ from omprotocol.reason import Reason
 _MAP_FIXED, _MAP_ANONYMOUS, _MAP_SHARED, _MAP_PRIVATE = 0x10, 0x20, 1, 2
 _PROT_WRITE = 2
 _O_CLOEXEC = 0o2000000
-_SIG_IGN, _FIRST_REAL_TIME = 1, 32
+_SIG_IGN = 1
+_LEASE_S = 0.2
+"""How long a return waits for the holder of a lease.  The shim is blocked meanwhile, and can try again later."""
+_ABORT_AGAIN_S = 0.5
 
 
 class InPlaceRestore:
     """One restore in place of the body's `state` into the deputy `pid`."""
+
+    _held_by_kernel: ClassVar[set[int]] = set()
+    """The deputies whose abort waits for the end of an injected call."""
 
     def __init__(
         self,
@@ -122,8 +137,13 @@ class InPlaceRestore:
         self._record_locks = [one for one in locks if one.lock.kind != FLOCK]
         self._locked_at_home: dict[str, int] = {}
         """The files on which the deputy holds record locks: path -> a descriptor of it."""
-        self._to_close: list[int] = []
+        self._at_home: list[OpenFile] = []
+        self._backup: DescriptorBackup | None = None
+        self._names: Names | None = None
+        self._undo = UndoSteps(pid)
         self._file_server = file_server
+        self._patience_s = CALL_TIMEOUT_S if file_server is None else _LEASE_S
+        """A recovery or a restart has no file server, and no second attempt."""
         self._served: dict[tuple[int, int], list[Use]] = {}
         self._mapped = mapped or {}
         self._tracees: list[Tracee] = []
@@ -141,8 +161,10 @@ class InPlaceRestore:
         Does not change the process. Raises ProcessGone.
         """
         state, deputy = self._state, self._deputy
+        if self.pid in self._held_by_kernel:
+            return [WhyNotBack.RESTORE_FAILED(error="a file system has not answered its deputy yet")]
         present = read_open_files(self.pid, without_details=self._injected)
-        home = [entry for entry in present if entry.fd not in deputy.own_fds]
+        self._at_home = home = [entry for entry in present if entry.fd not in deputy.own_fds]
         follow_renames(home, state.files, self._inode_at)
         self.is_other_program = is_other_program(deputy, state.program)
         self._epoll_sets = [entry for entry in home if entry.link == SET]
@@ -222,7 +244,7 @@ class InPlaceRestore:
         `precopied`: ranges that already hold pages of the body, which are kept where the layout allows.  `inherited`:
         see `layout_steps`.  Raises InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
         """
-        if self._room is None:
+        if self._room is None or self._descriptors is None:
             raise InPlaceRestoreFailed(self.pid, "it was not planned")
         with self._as_restore_failure():
             with contextlib.ExitStack() as untouched:
@@ -233,9 +255,13 @@ class InPlaceRestore:
             for tracee in self._tracees:
                 tracee.die_with_us()
                 self._prepare(tracee)
+            main, self._names = self._tracees[0], read_names(self.pid)
             self._move_own_pages(self._tracees, self._moved)
-            main = self._tracees[0]
+            self._undo.add(self._room.undo, main)
             self._deputy = self._room.make(main)
+            self._backup = DescriptorBackup(self._deputy, self._at_home, self._descriptors.locked)
+            self._undo.add(self._backup.put_back, main)
+            self._undo.add(self._end_new_threads, {tracee.tid for tracee in self._tracees})
             show_own_arguments(main, self._deputy)
             if self.is_other_program:
                 self._set_exe(main)
@@ -249,12 +275,24 @@ class InPlaceRestore:
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
             inherited = () if self.is_other_program else inherited
-            for step in layout_steps(self._present_mappings(), self._layout.mappings, inherited):
+            steps = layout_steps(self._present_mappings(), self._layout.mappings, inherited)
+            self._undo.add(self._unmap_files, steps)
+            for step in steps:
                 self._apply_step(main, step)
                 if isinstance(step, Unmap | Map):
                     self.replaced.append((step.start, step.end - step.start))
             main.write(self._layout.proxy_address, self._layout.proxy)
+            if self._state.guards:
+                self._undo.add(set_guards, main, [])
             set_guards(main, self._state.guards)
+
+    def _end_new_threads(self, former: set[int]) -> None:
+        match_threads(self.pid, self._tracees, former & {tracee.tid for tracee in self._tracees}, self._prepare)
+
+    def _unmap_files(self, steps: Sequence[Step]) -> None:
+        """Or the deputy would use these files, and hold their locks, after the body has unmapped them."""
+        for run in union((one.start, one.end - one.start) for one in steps if isinstance(one, Map) and one.path):
+            self.held.call(Call.MUNMAP, *run)
 
     def _set_exe(self, main: Tracee) -> None:
         path = self._state.program.path
@@ -303,7 +341,9 @@ class InPlaceRestore:
 
     def _put(self, fd: int, numbers: Table[int, int]) -> None:
         """Inject `fd` at each of `numbers`, which maps a descriptor number to O_CLOEXEC or 0."""
+        assert self._backup is not None
         with self._as_restore_failure():
+            self._backup.keep(numbers)
             inject_descriptor_at(self._tracees[0], self.pid, self._deputy, fd, numbers)
 
     def take_foreground(self, number: int, group: int) -> None:
@@ -318,36 +358,44 @@ class InPlaceRestore:
         deputy's own descriptors are open.
         """
         self.restore()
-        self.restore_rights({self.pid}, {})
+        self.add_displaced_watches({self.pid}, {})
         self.complete()
         self.take_locks()
+        self.restore_rights()
         self.end_deputy()
         self.detach()
 
     def restore(self) -> None:
         """Step 1 of `finish`: restore all but limits, credentials, signals, timers, locks and general registers."""
         assert self._descriptors is not None
+        assert self._backup is not None
+        main, plan, scratch = self._tracees[0], self._descriptors, self._deputy.stack
         threads = {thread.tid: thread for thread in self._state.threads}
         with self._as_restore_failure():
-            leave_sets(self._tracees[0], self._epoll_sets, {*self._descriptors.replaced, *self._injected})
+            self._backup.keep(plan.replaced)
+            for entry in plan.seeks:
+                self._backup.keep_offset(entry)
+            leave_sets(main, self._epoll_sets, {*plan.replaced, *self._injected})
             for tracee in self._tracees:
-                restore_thread_state(tracee, threads[tracee.tid], self._deputy.stack)
-            restore_process_state(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
+                restore_thread_state(tracee, threads[tracee.tid], scratch)
+            restore_descriptors(main, self._state, plan, scratch, self._reopen, self._patience_s)
+            restore_process_state(main, self._state, scratch)
             self._enter_directory()
             self._inject_descriptors()
-            set_status_flags(self._tracees[0], self._state.files)
-            restore_mlocks(self._tracees[0], self._state.locked)
+            self._set_status_flags(plan, self._backup)
+            if self._state.locked:  # the next restore could not discard locked pages
+                self._undo.add(restore_mlocks, main, [])
+            restore_mlocks(main, self._state.locked)
 
-    def restore_rights(self, tree: Container[int], in_flight: Table[int, int]) -> None:
-        """The end of step 1, once the whole tree has its descriptors: restore limits and credentials.
+    def _set_status_flags(self, plan: DescriptorPlan, backup: DescriptorBackup) -> None:
+        new = {entry.twin for entry in plan.opens}
+        set_status_flags(self.held, (one for one in self._state.files if one.twin in new), lambda _: None)
+        set_status_flags(self.held, (one for one in self._state.files if one.twin not in new), backup.keep_flags)
 
-        Displaced watches come first, since a limit may forbid them.  For the arguments, see `add_displaced`.
-        """
-        assert self._room is not None
+    def add_displaced_watches(self, tree: Container[int], in_flight: Table[int, int]) -> None:
+        """The end of step 1, once the whole tree has its descriptors.  For the arguments, see `add_displaced`."""
         with self._as_restore_failure():
             add_displaced(self._tracees[0], self._deputy, self._own_files(), tree, in_flight)
-            self._room.restore_limit(self._tracees[0])
-            restore_credentials(self._tracees, self._state, self._deputy.stack)
 
     def _own_files(self) -> list[OpenFile]:
         return [entry for entry in self._state.files if entry.fd not in self._inherited]
@@ -356,25 +404,35 @@ class InPlaceRestore:
         """Step 2 of `finish`: restore event descriptors, timers and pending signals."""
         main = self._tracees[0]
         with self._as_restore_failure():
-            late = unread_signals(self.pid, self._deputy)
             assert self._descriptors is not None
             for entry in self._descriptors.events:
                 set_like(self.pid, entry)
             join_sets(main, self.pid, self._own_files(), self._deputy.stack)
+            signals = RestoredSignals(self._tracees, self._deputy)
+            self._undo.add(signals.withdraw)
+            self._undo.add(stop_timers, main, self._deputy.stack)
             start_timers(main, self._state, self._deputy.stack)
-            self._queue_signals(main, late)
+            signals.queue(self._state)
 
     def _enter_directory(self) -> None:
         """If the directory was renamed or deleted at home, the original process is still in it."""
-        main, path = self._tracees[0], self._state.cwd
-        if (ours := self._mapped.get(path)) is not None:
-            fd = inject_descriptor(main, self.pid, self._deputy, ours)
-            try:
-                enter_directory(main, fd)
-            finally:
-                main.call(Call.CLOSE, fd)
-        elif read_path(f"/proc/{self.pid}/cwd") != path and os.path.isdir(f"/proc/{self.pid}/root{path}"):
-            call_with_path(main, self._deputy.stack, Call.CHDIR, path)
+        assert self._backup is not None
+        path, ours = self._state.cwd, self._mapped.get(self._state.cwd)
+        is_elsewhere = read_path(f"/proc/{self.pid}/cwd") != path
+        if ours is not None or (is_elsewhere and os.path.isdir(f"/proc/{self.pid}/root{path}")):
+            self._undo.add(self._enter, self._backup.keep_directory())
+            if ours is None:
+                call_with_path(self.held, self._deputy.stack, Call.CHDIR, path)
+            else:
+                self._enter(ours)
+
+    def _enter(self, directory: int) -> None:
+        """Make the shim's descriptor `directory` the working directory."""
+        fd = inject_descriptor(self.held, self.pid, self._deputy, directory)
+        try:
+            enter_directory(self.held, fd)
+        finally:
+            self.held.call(Call.CLOSE, fd)
 
     def _inject_descriptors(self) -> None:
         files = {entry.fd: entry for entry in self._state.files}
@@ -382,7 +440,6 @@ class InPlaceRestore:
             if is_same_open_file(holder, (self.pid, number)):
                 set_cloexec(self._tracees[0], number, files[number].flags)
             else:
-                self._to_close.append(number)
                 self._hand_over(copy_descriptor(*holder), files[number])
         wanting: dict[int, list[OpenFile]] = {}
         for number, fd in self._injected.items():
@@ -391,29 +448,50 @@ class InPlaceRestore:
             if wanted[0].fd in self._locked:
                 os.lseek(fd, wanted[0].offset, os.SEEK_SET)
                 fcntl.fcntl(fd, fcntl.F_SETFL, wanted[0].flags)
-            self._to_close += [entry.fd for entry in wanted]
             self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC for entry in wanted})
 
     def take_locks(self) -> None:
         """Step 3 of `finish`: take over the record locks that the body took while away."""
-        main, scratch = self._tracees[0], self._deputy.stack
         begun: list[TakenLock] = []
-        exposed = [one for one in self._record_locks if not one.fits_process]
-        with self._as_restore_failure(), competitors_stopped(exposed):
+        with self._as_restore_failure(), self._competitors_stopped():
             try:
                 for record in self._record_locks:
                     begun.append(record)
-                    take_over(main, scratch, record)
+                    take_over(self.held, self._deputy.stack, record)
             except BaseException:
                 for record in begun:
-                    take_back(main, scratch, record)
+                    take_back(self.held, self._deputy.stack, record)
                 raise
+        self._undo.add(self._give_locks_back)
+
+    def _give_locks_back(self) -> None:
+        with self._competitors_stopped():
+            for record in self._record_locks:
+                take_back(self.held, self._deputy.stack, record)
+
+    def _competitors_stopped(self) -> contextlib.AbstractContextManager[None]:
+        return competitors_stopped([one for one in self._record_locks if not one.fits_process])
+
+    def restore_rights(self) -> None:
+        """Step 4 of `finish`: restore limits and credentials.
+
+        A right that the body has given up cannot be regained, so the deputy keeps these credentials after an abort.
+        """
+        assert self._room is not None
+        main, scratch = self._tracees[0], self._deputy.stack
+        with self._as_restore_failure():
+            self._undo.add(set_death_signal, main, read_death_signal(main, scratch))
+            self._undo.add(put_back_limits, main, read_limits(self.pid), scratch)
+            self._room.restore_limit(main)
+            restore_credentials(self._tracees, self._state, scratch)
+            main.move_site()
 
     def end_deputy(self) -> None:
-        """Step 4 of `finish`: remove the deputy's descriptors and pages, and set registers and signal masks."""
+        """Step 5 of `finish`: remove the deputy's descriptors and pages, and set registers and signal masks."""
+        assert self._backup is not None
+        self._backup.close()
         main, threads = self._tracees[0], {thread.tid: thread for thread in self._state.threads}
         with self._as_restore_failure():
-            main.move_site()
             for fd in sorted(self._deputy.own_fds):
                 main.call(Call.CLOSE, fd)
             for start, end in self._deputy.own_ranges:
@@ -423,7 +501,7 @@ class InPlaceRestore:
                 tracee.set_mask(threads[tracee.tid].mask)
 
     def detach(self) -> None:
-        """Step 5 of `finish`: detach, so that the process runs. Never raises."""
+        """Step 6 of `finish`: detach, so that the process runs. Never raises."""
         tracees, self._tracees = self._tracees, []
         release_all(tracees)
 
@@ -436,21 +514,35 @@ class InPlaceRestore:
                 main.call(Call.RT_SIGACTION, signal.SIGCHLD, scratch, 0, 8)
 
     def abort(self) -> None:
-        """Turn the process back into a deputy, unless `finish` has succeeded. Never raises; harmless before `begin`."""
-        tracees, self._tracees = self._tracees, []
-        if not tracees or self._room is None:
-            return
-        with contextlib.suppress(OSError, MosixError):
-            for number in self._to_close:  # or the deputy would hold them open after the body closes them
-                tracees[0].call(Call.CLOSE, number)
-            self._deputy = self._room.undo(tracees[0])
-            for tracee in tracees:
-                with contextlib.suppress(OSError):
-                    tracee.unregister_rseq(tracee.rseq())
-            self._move_own_pages(tracees, self._as_found)
-            become_deputy(self.pid, tracees, self._deputy)
-            return
-        release_all(tracees)
+        """Turn the process back into a deputy, unless `finish` has succeeded. Never raises; harmless before `begin`.
+
+        If an injected call has timed out and cannot be interrupted, the running event loop does this when it has ended.
+        """
+        if not all(map(leaves_call, self._tracees)):
+            self._held_by_kernel.add(self.pid)
+            asyncio.get_running_loop().call_later(_ABORT_AGAIN_S, self.abort)
+        elif self._tracees:
+            self._held_by_kernel.discard(self.pid)
+            try:
+                with contextlib.suppress(OSError, MosixError):  # it has been killed
+                    self._turn_back()
+            finally:
+                self.detach()
+                if self._backup is not None:
+                    self._backup.close()
+
+    def _turn_back(self) -> None:
+        for tracee in self._tracees:
+            with contextlib.suppress(OSError):
+                tracee.unregister_rseq(tracee.rseq())
+            self._prepare(tracee)
+        self._undo.run()
+        self._move_own_pages(self._tracees, self._as_found)
+        self._deputy = self._as_found
+        become_deputy(self.pid, self._tracees, self._deputy)
+        self._tracees = []
+        if self._names is not None:
+            show_names(self._deputy, self._names)
 
     @contextlib.contextmanager
     def _as_restore_failure(self) -> Iterator[None]:
@@ -492,7 +584,7 @@ class InPlaceRestore:
                     fd = inject_descriptor(main, self.pid, self._deputy, self._mapped[step.path])
                 else:
                     access = os.O_RDWR if writes else os.O_RDONLY
-                    fd = call_with_path(main, self._deputy.stack, Call.OPEN, step.path, access, 0)
+                    fd = open_path(main, self._deputy.stack, step.path, access, self._patience_s)
                 main.call(Call.MMAP, step.start, size, step.protection, self._map_flags(step), fd, step.offset)
                 main.call(Call.CLOSE, fd)
 
@@ -524,30 +616,3 @@ class InPlaceRestore:
             self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC})
         finally:
             os.close(fd)
-
-    def _queue_signals(self, main: Tracee, late: list[bytes]) -> None:
-        own = int(read_status(self.pid).get("NSpid", str(self.pid)).split()[-1])
-        scratch = self._deputy.stack
-        newer = set(map(signal_number, main.pending(shared=True)))
-        older = [*self._state.pending, *late]
-        for info in (*older, *_take_newer(main, older, scratch)):
-            if not is_superseded(signal_number(info), newer):
-                main.write(scratch, info)
-                main.call(Call.RT_SIGQUEUEINFO, own, signal_number(info), scratch)
-        threads = {tracee.tid: tracee for tracee in self._tracees}
-        for thread in self._state.threads:
-            for info in thread.pending:
-                main.write(scratch, info)
-                signo = signal_number(info)
-                # The kernel accepts a siginfo with SI_TKILL only from the receiving thread itself.
-                threads[thread.tid].call(Call.RT_TGSIGQUEUEINFO, own, thread.tid, signo, scratch)
-
-
-def _take_newer(main: Tracee, older: list[bytes], scratch: int) -> list[bytes]:
-    """Dequeue the real-time signals that have arrived during the restore, and would overtake one of `older`."""
-    numbers = {signo for signo in map(signal_number, older) if signo >= _FIRST_REAL_TIME}
-    newer = [info for info in main.pending(shared=True) if signal_number(info) in numbers]
-    for info in newer:
-        main.write(scratch, struct.pack("=Q16x", 1 << signal_number(info) - 1))  # signal set, zero timeout
-        main.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)
-    return newer

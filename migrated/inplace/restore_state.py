@@ -11,13 +11,14 @@ import errno
 import fcntl
 import os
 import struct
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from migrated.core.x86 import WORD, Call
 from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
 from migrated.linux.credentials import Credentials
-from migrated.linux.syscalls import PR_SET_PDEATHSIG
-from migrated.probe.maps import read_status
+from migrated.linux.syscalls import PR_GET_PDEATHSIG, PR_SET_PDEATHSIG
+from migrated.probe.maps import read_status, read_timers
 from migrated.probe.status import read_comm
 from migrated.ptrace.capabilities import set_thread_credentials
 from migrated.ptrace.fd_state import CREATION_FLAGS, read_limits
@@ -33,6 +34,7 @@ _SS_ONSTACK = 1
 _O_CLOEXEC = 0o2000000
 _UNCATCHABLE = frozenset({9, 19})
 _REFUSED = frozenset({errno.EACCES, errno.EPERM})
+_LEASE_POLL_S = 0.01
 
 
 def restore_thread_state(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
@@ -53,10 +55,15 @@ def restore_thread_state(tracee: Tracee, thread: ThreadState, scratch: int) -> N
     tracee.set_xstate(thread.xstate, thread.xsave_layout)
 
 
-def restore_process_state(
-    main: Tracee, state: BodyState, plan: DescriptorPlan, scratch: int, reopen: Callable[[OpenFile], bool]
+def restore_descriptors(
+    main: Tracee,
+    state: BodyState,
+    plan: DescriptorPlan,
+    scratch: int,
+    reopen: Callable[[OpenFile], bool],
+    patience_s: float,
 ) -> None:
-    """Restore descriptors, umask, signal actions, subreaper flag and memory settings.
+    """Carry out `plan`.  The files that it opens still need their status flags.  For `patience_s`, see `open_path`.
 
     `reopen` injects what the process cannot open itself (an event descriptor, or a file that it no longer has
     permission to open) and returns whether it did.
@@ -75,7 +82,7 @@ def restore_process_state(
             with (
                 _as_next_descriptor(main, entry.fd, scratch) if entry.link in plan.locked else contextlib.nullcontext()
             ):
-                _open(main, entry, scratch)
+                _open(main, entry, scratch, patience_s)
         except InjectedCallFailed as error:
             if error.errno not in _REFUSED or entry.link in plan.locked or not reopen(entry):
                 raise
@@ -83,6 +90,27 @@ def restore_process_state(
         main.call(Call.DUP3, source, target, flags[target])
     for entry in plan.seeks:
         main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
+
+
+def open_path(main: Tracee, scratch: int, path: str, flags: int, patience_s: float) -> int:
+    """Inject open(2) with O_NONBLOCK, so that neither a FIFO nor a device can hold up the shim.
+
+    If another process has a lease on the file, it is asked to give that up, and gets `patience_s` for it.
+    """
+    deadline_s = time.monotonic() + patience_s
+    while True:
+        try:
+            return call_with_path(main, scratch, Call.OPEN, path, flags | os.O_NONBLOCK, 0)
+        except InjectedCallFailed as error:
+            if error.errno != errno.EWOULDBLOCK:
+                raise
+            if time.monotonic() > deadline_s:
+                raise OSError(error.errno, f"another process has a lease on {path}") from None
+        time.sleep(_LEASE_POLL_S)
+
+
+def restore_process_state(main: Tracee, state: BodyState, scratch: int) -> None:
+    """Restore umask, signal actions, subreaper flag and memory settings."""
     main.call(Call.UMASK, state.umask)
     _actions(main, state, scratch)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
@@ -132,11 +160,41 @@ def restore_credentials(tracees: Sequence[Tracee], state: BodyState, scratch: in
     for tracee in tracees:
         thread = threads[tracee.tid]
         set_thread_credentials(tracee, thread.rights, scratch)
-        tracee.call(Call.PRCTL, PR_SET_PDEATHSIG, thread.death_signal)
+        set_death_signal(tracee, thread.death_signal)
         tracee.call(Call.PERSONALITY, thread.personality)
     with contextlib.suppress(InjectedCallFailed):
         if tracees[0].call(Call.PRCTL, _PR_GET_DUMPABLE) != state.dumpable:
             tracees[0].call(Call.PRCTL, _PR_SET_DUMPABLE, state.dumpable)
+
+
+def read_death_signal(main: Tracee, scratch: int) -> int:
+    """The signal that the process gets when its parent exits, or 0."""
+    main.call(Call.PRCTL, PR_GET_PDEATHSIG, scratch)
+    return int.from_bytes(main.read(scratch, 4), "little")
+
+
+def set_death_signal(tracee: Tracee, signo: int) -> None:
+    """The inverse of `read_death_signal`."""
+    tracee.call(Call.PRCTL, PR_SET_PDEATHSIG, signo)
+
+
+def put_back_limits(main: Tracee, former: Mapping[int, tuple[int, int]], scratch: int) -> None:
+    """Give the process the limits `former` again, as far as a hard limit that it has lowered allows."""
+    for number, present in read_limits(main.tid).items():
+        if present != former[number]:
+            try:
+                _set_limit(main, number, former[number], scratch)
+            except InjectedCallFailed:
+                _set_limit(main, number, (min(former[number][0], present[1]), present[1]), scratch)
+
+
+def stop_timers(main: Tracee, scratch: int) -> None:
+    """Disarm the interval timers and the POSIX timers."""
+    main.write(scratch, bytes(32))
+    for which in range(3):
+        main.call(Call.SETITIMER, which, scratch, 0)
+    for timer in read_timers(main.tid):
+        main.call(Call.TIMER_SETTIME, int(timer["ID"]), 0, scratch, 0)
 
 
 def start_timers(main: Tracee, state: BodyState, scratch: int) -> None:
@@ -185,8 +243,8 @@ def _as_next_descriptor(main: Tracee, number: int, scratch: int) -> Iterator[Non
         yield
 
 
-def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:
-    fd = call_with_path(main, scratch, Call.OPEN, entry.link, entry.flags & ~CREATION_FLAGS, 0)
+def _open(main: Tracee, entry: OpenFile, scratch: int, patience_s: float) -> None:
+    fd = open_path(main, scratch, entry.link, entry.flags & ~CREATION_FLAGS, patience_s)
     if entry.is_served and os.stat(f"/proc/{main.tid}/fd/{fd}").st_ino != entry.inode:
         main.call(Call.CLOSE, fd)
         raise OSError(errno.ESTALE, f"{entry.link} has just been replaced")
@@ -216,5 +274,9 @@ def _limits(main: Tracee, state: BodyState, scratch: int) -> None:
         wanted_hard = own_hard if hard == given else hard
         wanted = min(own_soft if soft == min(own_soft, given) else soft, wanted_hard), wanted_hard
         if wanted != (own_soft, own_hard):
-            main.write(scratch, struct.pack("QQ", *wanted))
-            main.call(Call.PRLIMIT64, 0, number, scratch, 0)
+            _set_limit(main, number, wanted, scratch)
+
+
+def _set_limit(main: Tracee, number: int, limit: tuple[int, int], scratch: int) -> None:
+    main.write(scratch, struct.pack("QQ", *limit))
+    main.call(Call.PRLIMIT64, 0, number, scratch, 0)

@@ -62,6 +62,8 @@ class TreeRestore:
         self._root = next(iter(refills))
         self.in_flight: dict[int, int] = {}
         """The shim's descriptors for the files that are only in flight, by `OpenFile.fd`.  Set before `finish`."""
+        self.is_kept_stopped = False
+        """Set before the end of `finish` by one who will call `detach` later."""
 
     def plan(self) -> list[Reason]:
         """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
@@ -128,12 +130,17 @@ class TreeRestore:
         if pid in self._restores:
             self._restores[pid].take_foreground(number, group)
 
-    def finish(self, before_detach: Callable[[], None] = lambda: None) -> None:
-        """Run the steps of InPlaceRestore.finish for every process, and let the tree run."""
+    def finish(
+        self, before_detach: Callable[[], None] = lambda: None, last_step: Callable[[], None] = lambda: None
+    ) -> None:
+        """Run the steps of InPlaceRestore.finish for every process, and let the tree run.
+
+        `last_step` is called when nothing else can fail, so it need not be undone.  `before_detach` follows it.
+        """
         for process in self._restores.values():
             process.restore()
         for process in self._restores.values():
-            process.restore_rights(self._restores, self.in_flight)
+            process.add_displaced_watches(self._restores, self.in_flight)
         self._join_groups()
         if self._ended:
             for pid, (deputy, status) in self._ended.items():
@@ -150,13 +157,28 @@ class TreeRestore:
             raise InPlaceRestoreFailed(self._root, str(error)) from error
         for process in self._restores.values():
             process.take_locks()
+        for process in self._restores.values():
+            process.restore_rights()
+        last_step()
         # No process may run while a step can still fail, because the bodies resume after a failure.
         for process in self._restores.values():
             with contextlib.suppress(ProcessGone):  # it was killed; too late to abort the others
                 process.end_deputy()
         before_detach()
+        if not self.is_kept_stopped:
+            self.detach()
+
+    def detach(self) -> None:
+        """Let the restored tree run."""
         for process in self._restores.values():
             process.detach()
+
+    def detach_killed(self) -> bool:
+        """Let go of the processes that have been killed, or their parents would not know.  False if none is left."""
+        for pid, process in self._restores.items():
+            if process.threads and state_of(pid) in "ZX":
+                process.detach()
+        return any(process.threads for process in self._restores.values())
 
     def _join_groups(self) -> None:
         """Move each process into its body's process group and session.
@@ -173,8 +195,8 @@ class TreeRestore:
                 raise InPlaceRestoreFailed(pid, str(error)) from error
 
     def abort(self) -> None:
-        """Turn every process back into a deputy."""
-        for process in self._restores.values():
+        """Turn every process back into a deputy.  Children come first, since they may share open files."""
+        for process in reversed(self._restores.values()):
             process.abort()
 
 

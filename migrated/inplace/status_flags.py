@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.core.x86 import Call
@@ -26,11 +26,15 @@ def merged_flags(departed: int, at_home: int, of_body: int) -> int:
     return of_body & ~from_home | at_home & from_home
 
 
-def set_status_flags(main: Tracee, files: Iterable[OpenFile]) -> None:
-    """Set the status flags of `files` on the deputy's descriptors, which must all be in place.  Raises OSError."""
+def set_status_flags(main: Tracee, files: Iterable[OpenFile], before_change: Callable[[int], None]) -> None:
+    """Set the status flags of `files` on the deputy's descriptors, which must all be in place.  Raises OSError.
+
+    `before_change` gets the number of each descriptor whose flags differ.
+    """
     for file in files:
         settable = _SETTABLE | (os.O_DIRECT if file.kind == "file" else 0)
         present = open_flags(main.tid, file.fd)
         if (present ^ file.flags) & settable:
+            before_change(file.fd)
             with contextlib.suppress(InjectedCallFailed):  # home's file system would have refused this flag anyway
                 main.call(Call.FCNTL, file.fd, fcntl.F_SETFL, present & ~settable | file.flags & settable)

@@ -63,6 +63,17 @@ def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
 
 
 @contextlib.contextmanager
+def failing(node: Node, step: str) -> Iterator[None]:
+    """Make the fault point `step` on `node` fail, until the block ends."""
+    (fault := node.path_of(f"/run/openmosix/fault-points/{step}.fails")).parent.mkdir(exist_ok=True)
+    fault.touch()
+    try:
+        yield
+    finally:
+        fault.unlink()
+
+
+@contextlib.contextmanager
 def barring(top: Path) -> Iterator[None]:
     """Act as an administrator who closes the directory `top`/barred to users when the file `top`/bar appears.
 

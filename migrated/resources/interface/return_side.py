@@ -108,7 +108,7 @@ class ReturnSide:
         """The memory is written, and the deputies are held.  `groups`: the tree's process groups."""
 
     def configure(self) -> None:
-        """HOME is journaled: make the changes that would have disturbed relays and proxies, such as socket options."""
+        """Only `requeue` can still fail: make the changes that would disturb relays and proxies, as options do."""
 
     def requeue(self) -> None:
         """Put unread input back into home's sockets and terminal.  Called late, since it cannot always be undone."""

@@ -21,7 +21,7 @@ from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.placement.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
 from tests.support.clusters import stay
-from tests.support.fault_lab import barring, held
+from tests.support.fault_lab import barring, failing, held
 from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
@@ -71,6 +71,8 @@ STATES = {
     "large_queues": [],
     "closed_but_watched": ["moved"],
     "watched_from_the_start": [],
+    "renumbered_pipes": [],
+    "pending_signals": [],
 }
 """The functions of `obstacles`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
@@ -85,6 +87,17 @@ CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]
 CASES += [slow(state, "moved") for state in ("pipe_of_an_ended_child", "new_lock_in_flight", "old_lock_in_flight")]
 CASES += [slow("both_kinds_renumbered", "moved"), slow("guarded_segment", "moved")]
 CASES += [slow("lock_of_an_ended_child", "moved"), slow("flock_of_an_ended_child", "moved")]
+LAST_STEP, MEMORY_WRITTEN = "home-last-step", "home-return"
+"""Fault points of a return."""
+ABORTED = (
+    *("beside_orphans", "in_orphan", "root_ends", "late_session", "workers", "own_fifos", "passed_events"),
+    *("closed_but_watched", "watched_from_the_start", "many_descriptors", "locked_twice", "shared_locks"),
+    *("locked_through_mapping", "at_deputys_address", "vdso_after_exec", "pending_signals"),
+)
+"""Those of STATES that change much in a deputy, and whose recall waits for the next attempt."""
+ABORTS = [("renumbered_pipes", way, LAST_STEP) for way in ("moved", "placed")]
+ABORTS += [slow("renumbered_pipes", way, MEMORY_WRITTEN) for way in ("moved", "placed")]
+ABORTS += [slow(state, way, LAST_STEP) for state in ABORTED for way in ("moved", "placed")]
 CHANGES = {
     "replaced": "for f in sh lib/libm.so data; do cp $f new; mv new $f; done",
     "removed": "rm -r $PWD",
@@ -177,8 +190,8 @@ def overlay(lab: Cluster) -> Iterator[None]:
     lab.nodes[1].run(["umount", "--lazy", "/tmp/overlay"])
 
 
-def outcome(home: Node, state: str, way: str, *more: str) -> tuple[list[str], int]:
-    """The sorted output of `obstacles`, and its status."""
+def outcome(home: Node, state: str, way: str, *more: str, aborted_at: str = "") -> tuple[list[str], int]:
+    """The sorted output of `obstacles`, and its status.  `aborted_at`: the step at which its first return fails."""
     argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles", state, *more]
     with (
         barring(home.path_of("/tmp")),
@@ -189,7 +202,10 @@ def outcome(home: Node, state: str, way: str, *more: str) -> tuple[list[str], in
         assert (process.pid in jobs(home)) == (way == "placed")
         if way == "moved":
             migrate(home, process, 2)
-        process.stdin.write(b"\n")
+        logged = len(home.log())
+        with failing(home, f"{aborted_at}-{process.pid}") if aborted_at else contextlib.nullcontext():
+            process.stdin.write(b"\n")
+            home.wait_for(lambda: not aborted_at or "a fault point is set" in home.log()[logged:], "the abort")
         return sorted(iter(lambda: read_line(process), "")), process.wait()
 
 
@@ -200,6 +216,13 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
     assert "home" in expected[0]
     assert outcome(home, state, way) == expected, home.log()[logged:]
     assert "recall_failed" not in home.log()[logged:]
+
+
+@pytest.mark.parametrize(("state", "way", "step"), ABORTS)
+def test_an_aborted_return_leaves_no_trace(home: Node, state: str, way: str, step: str) -> None:
+    logged, expected = len(home.log()), outcome(home, state, "at home")
+    assert outcome(home, state, way, aborted_at=step) == expected, home.log()[logged:]
+    assert "restore_not_undone" not in home.log()[logged:]
 
 
 def test_a_close_takes_effect_before_the_shim_has_finished(home: Node) -> None:

@@ -3,6 +3,7 @@
 import os
 import resource
 import select
+import signal
 import socket
 import sys
 import tempfile
@@ -22,6 +23,23 @@ def descriptors_in_flight() -> None:
     need_home()
     head, (data, fds, _, _) = receiver.recv(4), socket.recv_fds(receiver, 9, 9)
     say(head, data, receiver.recv(1), os.write(writer, b"!"), [os.read(fd, 6) for fd in fds], kept.tell())
+
+
+def renumbered_pipes() -> None:
+    """A spawned worker does this with its pipes."""
+    os.dup2(0, 70), os.dup2(1, 71), os.close(0), os.close(1)
+    os.open(os.devnull, os.O_RDONLY), os.set_blocking(70, False)
+    libc.inotify_init()
+    os.dup2(71, 1)
+    need_home()
+    say(os.get_blocking(70), os.readlink("/proc/self/fd/70")[:4])
+
+
+def pending_signals() -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])
+    os.kill(os.getpid(), signal.SIGRTMIN), signal.raise_signal(signal.SIGRTMIN)
+    need_home()
+    say(len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None))))
 
 
 def send_and_close(sender: socket.socket, *fds: int) -> None:

@@ -30,8 +30,9 @@ def test_showing_other_names_preserves_the_original_arguments(user: int) -> None
         refill = InPlaceRestore(pair.pid, record, state)
         assert refill.plan() == []
         refill.begin()
-        refill.abort()
         assert seen()[1:] == own[1:]
+        refill.abort()
+        assert seen()[1].startswith(b"long\0")
         show_names(record, Names(b"short", b"one\0two\0"))
         assert seen() == [b"short\n", b"one\0two\0", own[2]]
         channel = DeputyChannel.open(pair.pid, record)
