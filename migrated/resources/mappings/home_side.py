@@ -231,7 +231,11 @@ class HomeMappings(HomeSide):
 
     def _update_own(self) -> None:
         if self.watch is not None:
-            self.watch.own = self.home.own_pids()
+            self.watch.own, self.watch.shared = self.home.own_pids(), self._shared_pids()
+
+    def _shared_pids(self) -> Collection[int]:
+        """See `OpenWatch.shared`."""
+        return ()
 
     async def _may_map(self, server: int, file: FileKey, link: str, wanted: RecallWanted) -> bool:
         if (known := self._files.get(file)) and known.is_checked and known.is_writable >= wanted.is_writable:

@@ -2,7 +2,8 @@
 
 A thread answers the kernel, since the shim opens these files itself, and blocks while its deputies do.  If the shim
 dies, the kernel lets every opener go on.  The tree's own deputies and helpers pass at once, and so do readers of a
-read-only mapping.  A fatal signal ends an opener's wait.
+read-only mapping.  A fatal signal ends an opener's wait.  A placed job's deputy is let through (wait_cycles.py).  So is
+the placer of this tree with its file servers, which work for all its jobs.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from migrated.deputy import fanotify
 from migrated.deputy.fanotify import OpenEvent
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
-from migrated.probe.file_users import FileKey
+from migrated.probe.file_users import FileKey, descends_from
 from migrated.resources.mappings.openers import WaitingOpener, identify, opens_for_reading
 from migrated.resources.mappings.wait_cycles import WaitCycles, waits_for
 
@@ -37,7 +38,8 @@ class WatchedFile:
 
     `is_writable`: the tree can write to the mapping, so readers conflict too.  `is_away`: it may be in use on a host;
     until then openers are noted but do not wait.  `is_checked`: it has had no other user, and none has come since.
-    `is_wanted`: a conflicting open has been seen.
+    `is_wanted`: a conflicting open has been seen.  `let_through`: the users of those that have not waited; None
+    stands for the placer.
     """
 
     fd: int
@@ -47,14 +49,15 @@ class WatchedFile:
     is_checked: bool = False
     is_wanted: bool = False
     waiting: dict[OpenEvent, WaitingOpener] = field(default_factory=dict)
+    let_through: set[int | None] = field(default_factory=set)
 
 
 class OpenWatch:
     """Watches files, and calls `on_wanted` in the event loop after each conflicting open.
 
-    `own`: the processes that never wait, with their descendants.  `is_flushed`: the body is stopped for a return, and
-    home has all that it wrote.  `freezing_until`: until then, no thread of the body leaves the kernel.
-    The constructor raises OSError.
+    `own`: the processes that never wait, with their descendants.  `shared`: those of them that also open files for
+    other trees, and so can conflict.  `is_flushed`: the body is stopped for a return, and home has all that it wrote.
+    `freezing_until`: until then, no thread of the body leaves the kernel.  The constructor raises OSError.
     """
 
     def __init__(self, work_dir: Path, on_wanted: Callable[[], None]) -> None:
@@ -62,6 +65,7 @@ class OpenWatch:
         self.wanted: dict[FileKey, WatchedFile] = {}
         """Those of `files` of which a conflicting open has been seen."""
         self.own: Collection[int] = ()
+        self.shared: Collection[int] = ()
         self.is_flushed = False
         self.freezing_until = 0.0
         self._group = fanotify.FanotifyGroup()
@@ -97,7 +101,9 @@ class OpenWatch:
     def keeps_waiting(self, *, other_than: int) -> bool:
         """Whether a process of another user than this one waits."""
         with self._lock:
-            return any(opener.uid != other_than for one in self.files.values() for opener in one.waiting.values())
+            users = {opener.uid for one in self.files.values() for opener in one.waiting.values()}
+            users |= {uid for one in self.files.values() for uid in one.let_through if uid is not None}
+            return bool(users - {other_than})
 
     def remove(self, file: FileKey) -> None:
         """Stop watching the file, and let its openers go on."""
@@ -108,13 +114,12 @@ class OpenWatch:
             os.close(watched.fd)
             for event in watched.waiting:
                 self._finish(event)
+            self._publish()
 
     def close(self) -> None:
         """Stop watching, and let all openers go on."""
         for file in list(self.files):
             self.remove(file)
-        with self._lock:
-            self._cycles.publish(set(), is_freezing=False)
         os.eventfd_write(self._stop, 1)
 
     def _run(self) -> None:
@@ -138,12 +143,16 @@ class OpenWatch:
             cleanup.callback(self._finish, event)
             status = stat_cached(f"/proc/self/fd/{event.fd}")
             watched = self.files.get(file := (status.st_dev, status.st_ino))
-            if watched is None or (opener := identify(event.tid, self.own)) is None:
+            if watched is None or (opener := identify(event.tid, {*self.own} - {*self.shared})) is None:
                 return
             if watched.is_writable or not opens_for_reading(event.tid):
                 self.wanted[file] = watched
                 watched.is_wanted, watched.is_checked = True, False
-                if watched.is_away and event.is_waiting:
+                is_shared = descends_from(opener.pid, self.shared)
+                if is_shared or (opener.tracer and self._cycles.is_returning(opener.pid, opener.tracer)):
+                    watched.let_through.add(None if is_shared else opener.uid)
+                    self._publish()
+                elif watched.is_away and event.is_waiting:
                     watched.waiting[event] = opener
                     cleanup.pop_all()
                 self._loop.call_soon_threadsafe(self._on_wanted)
@@ -154,8 +163,7 @@ class OpenWatch:
         It is safe if home has the current contents, or if the open is for a guest that will use the file only at home.
         """
         waiting = [(one, event) for one in self.wanted.values() for event in one.waiting]
-        shims = {pid for one, event in waiting for pid in one.waiting[event].shims}
-        self._cycles.publish(shims, is_freezing=now() < self.freezing_until)
+        self._publish()
         if waiting and now() >= self._next_check_at:
             self._next_check_at = now() + _CYCLE_CHECK_S
             lists = self._cycles.read_all()
@@ -166,6 +174,11 @@ class OpenWatch:
                     del watched.waiting[event]
                     self._finish(event)
         return bool(waiting)
+
+    def _publish(self) -> None:
+        shims = {pid for one in self.wanted.values() for opener in one.waiting.values() for pid in opener.shims}
+        let_through = {(file, one.is_writable) for file, one in self.wanted.items() if one.let_through}
+        self._cycles.publish(shims, let_through, is_freezing=now() < self.freezing_until)
 
     def _finish(self, event: OpenEvent) -> None:
         if event.is_waiting:

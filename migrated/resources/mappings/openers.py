@@ -28,6 +28,8 @@ class WaitingOpener(NamedTuple):
     shims: frozenset[int] = frozenset()
     is_file_server: bool = False
     uid: int | None = None
+    pid: int = 0
+    tracer: int = 0
 
 
 def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
@@ -41,11 +43,11 @@ def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
         status = read_status(tid)
     except ProcessGone:
         return None
-    if descends_from(int(status["Tgid"]), own):
+    pid, parent = int(status["Tgid"]), int(status["PPid"])
+    if descends_from(pid, own):
         return None
-    pid = int(status["Tgid"])
-    shims = frozenset({pid, int(status["PPid"]), foreign_tracer(pid, int(status["TracerPid"]))})
-    return WaitingOpener(shims, status["Name"] == f"{PREFIX}files", int(status["Uid"].split()[1]))
+    tracer, uid = foreign_tracer(pid, int(status["TracerPid"])), int(status["Uid"].split()[1])
+    return WaitingOpener(frozenset({pid, parent, tracer}), status["Name"] == f"{PREFIX}files", uid, pid, tracer)
 
 
 def opens_for_reading(tid: int) -> bool:

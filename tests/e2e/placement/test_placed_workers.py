@@ -16,10 +16,11 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PROGRAMS, PYTHON, ask, start
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, read_line, start
 from tests.e2e.placement import exacting_daemon
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, wait_for_map
+from tests.support.fault_lab import failing
 from tests.support.placed_lab import PATIENT, PLACING_DAEMON, is_placed, processes_named, wait_until_placing
 from tests.support.recovery_lab import crash, losses, outlook
 from tests.support.tiers import slow
@@ -160,6 +161,36 @@ def test_workers_map_a_file_for_reading_until_another_process_writes_it(home: No
         assert all(is_placed(home, pid) for pid in pool.placed)
         home.run([PYTHON, "-c", f"import mmap; file = open({mapped!r}, 'r+b'); mmap.mmap(file.fileno(), 0)[:] = b'b'"])
         assert ask(pool.process, "read_mapping") == "b b b b"
+        _ends_well(home, pool)
+
+
+@pytest.mark.parametrize("writers", [1, slow(4)])
+def test_workers_map_a_file_that_one_of_them_then_writes(home: Node, writers: int) -> None:
+    """The writer's deputy opens the file in its return, and the others can come home only after that."""
+    with placed_pool(home) as pool:
+        home.path_of(mapped := f"{pool.script}.mapped").write_text("a")
+        home.path_of(mapped).chmod(0o666)
+        assert ask(pool.process, "read_mapping") == "a a a a"
+        logged, chosen = len(home.log()), " ".join(map(str, pool.placed[:writers]))
+        assert ask(pool.process, f"write_mapping b {chosen}") == "b b b b"
+        assert not any(word in home.log()[logged:] for word in ("move.failed", "recall_failed", "Traceback"))
+        _ends_well(home, pool)
+
+
+def test_a_writer_waits_at_home_for_a_reader_that_cannot_return_yet(home: Node) -> None:
+    with placed_pool(home) as pool:
+        home.path_of(mapped := f"{pool.script}.mapped").write_text("a")
+        home.path_of(mapped).chmod(0o666)
+        assert ask(pool.process, "read_mapping") == "a a a a"
+        writer, reader, *_ = pool.placed
+        with failing(home, f"home-last-step-{reader}"):
+            assert pool.process.stdin is not None
+            pool.process.stdin.write(f"write_mapping b {writer}\n".encode())
+            home.wait_for(lambda: not is_placed(home, writer), "the writer's return")
+            logged = len(home.log())
+            home.wait_for(lambda: home.log()[logged:].count("a fault point is set") > 1, "two failed returns")
+            assert home.run(["cat", mapped]).stdout == "a"
+        assert read_line(pool.process) == "b b b b"
         _ends_well(home, pool)
 
 

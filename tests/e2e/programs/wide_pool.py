@@ -4,6 +4,7 @@ An order is the name of a function below.  A worker waits in its start for as lo
 """
 
 import concurrent.futures
+import functools
 import itertools
 import mmap
 import multiprocessing
@@ -44,6 +45,16 @@ def _first_byte():
     return sys.mapping[:1].decode()
 
 
+def _write_if_among(writers, byte):
+    if os.getpid() in writers:
+        with open(MAPPED, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+            mapping[:1] = byte
+        open(f"{MAPPED}.written", "w").close()
+    while not os.path.exists(f"{MAPPED}.written"):
+        time.sleep(0.001)
+    return _first_byte()
+
+
 def _many_locks():
     locks = [SPAWN.Lock() for _ in range(70)]
     return sum(lock.acquire(False) + lock.acquire(False) for lock in locks)
@@ -59,6 +70,11 @@ def pids():
 
 def read_mapping():
     return _on_each(_first_byte)
+
+
+def write_mapping(letter, *writers):
+    """Each worker reads its mapping as soon as one of `writers` has changed the file."""
+    return _on_each(functools.partial(_write_if_among, list(map(int, writers)), letter.encode()))
 
 
 def make_locks():
