@@ -16,6 +16,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from omprotocol.bounded_dict import BoundedDict
+
 MAX_PROGRAMS = 1024
 MAX_COMMANDS = 8192
 RUNS_KEPT = 16
@@ -73,8 +75,10 @@ class History:
     """The last runs of the most recently used programs, by `ProcessSample.program`."""
 
     def __init__(self) -> None:
-        self._programs: dict[str, _Program] = {}
-        self._commands: dict[tuple[str, int], PastRun] = {}  # the last run, by `ProcessSample.arguments`
+        self._programs: BoundedDict[str, _Program] = BoundedDict(MAX_PROGRAMS)
+        self._commands: BoundedDict[tuple[str, int], PastRun] = BoundedDict(
+            MAX_COMMANDS
+        )  # the last run, by `ProcessSample.arguments`
 
     def add(self, program: str, run: PastRun, estimated_loss: float | None, arguments: int = 0) -> None:
         """Record a run, with the loss away that its system calls suggest. That counts only for a whole run."""
@@ -118,14 +122,8 @@ class History:
             if command in self._commands or run.cpu_s < LEFT_LATE_S:
                 return
             run = run._replace(cpu_s=2 * run.cpu_s)
-        self._commands.pop(command, None)
         self._commands[command] = run
-        if len(self._commands) > MAX_COMMANDS:
-            del self._commands[next(iter(self._commands))]
 
     def _entry(self, program: str) -> _Program:
-        known = self._programs.pop(program) if program in self._programs else _Program()
-        self._programs[program] = known
-        if len(self._programs) > MAX_PROGRAMS:
-            del self._programs[next(iter(self._programs))]
+        known = self._programs[program] = self._programs.get(program) or _Program()
         return known

@@ -10,6 +10,8 @@ import secrets
 from collections.abc import Callable
 from hashlib import sha256
 
+from omprotocol.bounded_dict import BoundedDict
+
 TOKEN_LIFE_S = 3600.0
 MAX_TOKENS = 16
 MAX_SESSIONS = 64
@@ -22,14 +24,12 @@ class Sessions:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._tokens: dict[bytes, float] = {}
+        self._tokens: BoundedDict[bytes, float] = BoundedDict(MAX_TOKENS)
         self._sessions: dict[bytes, float] = {}
 
     def new_token(self) -> str:
         """Create a one-time token for a login URL."""
         token = secrets.token_urlsafe(TOKEN_BYTES)
-        while len(self._tokens) >= MAX_TOKENS:
-            del self._tokens[next(iter(self._tokens))]
         self._tokens[_digest(token)] = self._clock() + TOKEN_LIFE_S
         return token
 

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from balancer.starts.slots import NodeSize, Slots, slowness_of
+from omprotocol.bounded_dict import BoundedDict
 
 HOME: Final = 0
 """The `node` of a program that starts at home."""
@@ -121,7 +122,7 @@ class Admission:
         self._away: set[StartTicket] = set()
         self._away_by_node: Counter[int] = Counter()
         self._counted_by_build: Counter[Hashable] = Counter()
-        self._mean_cpu_s: dict[Hashable, float] = {}
+        self._mean_cpu_s: BoundedDict[Hashable, float] = BoundedDict(_BUILDS_MAX)
         """By build: a moving average over its jobs that have ended on hosts."""
 
     def is_running(self, build: Hashable | None) -> bool:
@@ -230,10 +231,8 @@ class Admission:
     def note_cpu_time(self, ticket: StartTicket, cpu_s: float) -> None:
         """Take the CPU time of a job that has ended on its host."""
         if ticket.build is not None:
-            mean_s = self._mean_cpu_s.pop(ticket.build, cpu_s)
+            mean_s = self._mean_cpu_s.get(ticket.build, cpu_s)
             self._mean_cpu_s[ticket.build] = mean_s + _WEIGHT_OF_A_JOB * (cpu_s - mean_s)
-            if len(self._mean_cpu_s) > _BUILDS_MAX:
-                del self._mean_cpu_s[next(iter(self._mean_cpu_s))]
 
     def end(self, ticket: StartTicket, now: float) -> None:
         """The job has ended or is at home.  Does nothing if it is not on a host."""

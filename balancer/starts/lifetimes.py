@@ -19,14 +19,16 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Mapping
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 
 from balancer.links import LinkSpeed
 from balancer.reasons import StartsHere
+from balancer.starts.rests import WINDOW, ProgramRest, Rests
 from balancer.starts.slow_hosts import SlowHosts
 from balancer.subtrees import UNPROVEN_CPU_S
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.known_programs import ProgramProfile, profile_of
 from omprotocol.reason import Reason, reworded
 
@@ -38,21 +40,22 @@ SHORTEST_S: Final = 0.02
 """The mean CPU time, children included, below which a start elsewhere costs home about as much as it saves."""
 SLOWEST: Final = 0.5
 """A program rests if its runs get less than this part of the CPU time per second that they would get at home."""
-FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
 CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
 """Two runs are enough for that if they get less than this part, and have lost this much CPU time together."""
-_JUDGED_AFTER, _WINDOW = 8, 32  # runs
+_JUDGED_AFTER: Final = 8  # runs
 _RUNS_PER_RECALL: Final = 5
 _MEASURED_S: Final = 0.2
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
 class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """A program: an ELF file, and a checksum that stands for an interpreter's script or a compiler's kind of run."""
+    """A program: an ELF file, and a checksum that stands for an interpreter's script or a compiler's kind of run.
+
+    `is_worker`: it stands for the `workers` of that program.
+    """
 
     path: str
     variant: int = 0
+    is_worker: bool = False
 
     @property
     def profile(self) -> ProgramProfile:
@@ -67,12 +70,7 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
     @property
     def workers(self) -> Executable:
         """Stands for the workers of this program's pools.  They are announced and not learned, but can rest."""
-        return Executable(self.path, ~self.variant)
-
-    @property
-    def is_worker(self) -> bool:
-        """Whether it is the `workers` of a program."""
-        return self.variant < 0
+        return Executable(self.path, self.variant, is_worker=True)
 
 
 class BusyJob(msgspec.Struct, frozen=True):
@@ -107,14 +105,6 @@ class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
     has_slow_link: bool = False
 
 
-class ProgramRest(msgspec.Struct, frozen=True):
-    """A time in which one user's runs of a program start at home."""
-
-    why: str
-    until: float
-    length_s: float
-
-
 class HostBars(msgspec.Struct, frozen=True):
     """Which hosts are too slow for which programs.
 
@@ -139,16 +129,14 @@ class Lifetimes:
     """The programs that are worth placing, and the rests of some.  `now` is in seconds on a monotonic clock."""
 
     def __init__(self, known: Iterable[Executable] = ()) -> None:
-        self._programs: dict[Executable, None] = {}
-        self._rests: dict[tuple[int, Executable], ProgramRest] = {}
-        self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
-        self._host_rests: dict[tuple[int, Executable, int], ProgramRest] = {}
-        self._host_runs: dict[tuple[int, Executable, int], list[PlacedRun]] = {}
+        self._programs: BoundedDict[Executable, None] = BoundedDict(PROGRAMS_MAX)
+        self._rests: Rests[tuple[int, Executable], PlacedRun] = Rests(RESTS_MAX)
+        self._host_rests: Rests[tuple[int, Executable, int], PlacedRun] = Rests(HOST_PAIRS_MAX)
         self._slow_hosts: SlowHosts[Executable] = SlowHosts()
         self._delivered = 1.0
         for program in known:
             if program.profile.can_be_learned:
-                self._use(program)
+                self._programs[program] = None
 
     @property
     def programs(self) -> list[Executable]:
@@ -157,24 +145,22 @@ class Lifetimes:
 
     def rest_of(self, uid: int, program: Executable, now: float) -> ProgramRest | None:
         """The rest that is in force, if any."""
-        rest = self._rests.get((uid, program))
-        return rest if rest is not None and now < rest.until else None
+        return self._rests.of((uid, program), now)
 
     def resting(self, now: float) -> list[tuple[int, Executable]]:
         """User and program of each rest in force, among the programs that are worth placing."""
-        return [key for key, rest in self._rests.items() if now < rest.until and key[1].learned_as in self._programs]
+        return [key for key in self._rests.in_force(now) if key[1].learned_as in self._programs]
 
     def bars(self, links: Mapping[int, LinkSpeed], now: float) -> HostBars:
         """The bars that are in force.  `links`: by host."""
         slow = {node: link for node, link in links.items() if link.is_slow}
         admitted = sorted(self._slow_hosts.admitted(slow, now))[:HOST_PAIRS_MAX]
-        resting = frozenset(key for key, rest in self._host_rests.items() if now < rest.until)
+        resting = frozenset(self._host_rests.in_force(now))
         return HostBars(frozenset(slow), frozenset(admitted), resting)
 
     def host_rest_of(self, run: PlacedRun, now: float) -> ProgramRest | None:
         """The rest that is in force for such runs on their host alone, if any."""
-        rest = self._host_rests.get((run.uid, run.program, run.node))
-        return rest if rest is not None and now < rest.until else None
+        return self._host_rests.of((run.uid, run.program, run.node), now)
 
     def observe(self, jobs: Iterable[BusyJob], now: float) -> list[Executable]:
         """Take the jobs of an overloaded node at one moment.  Returns the programs that are new."""
@@ -187,14 +173,14 @@ class Lifetimes:
             if parent is not None and parent.profile.is_driver:
                 program = program if self.rest_of(job.uid, parent, now) else parent
             elif parent is not None and children[job.parent] > 1:
-                self._rest_while_seen(job.uid, parent, StartsHere.PARALLEL(), now)
+                self._rests.prolong((job.uid, parent), StartsHere.PARALLEL(), now)
             if job.is_streaming and not program.profile.is_worth_placing:
                 self._programs.pop(program, None)
-                self._rest_while_seen(job.uid, program, StartsHere.STREAMING(), now)
+                self._rests.prolong((job.uid, program), StartsHere.STREAMING(), now)
             if program.learned_as in self._programs and not self.rest_of(job.uid, program, now):
                 for launcher in job.launchers:
                     if launcher in self._programs and launcher != program and not launcher.profile.is_driver:
-                        self._rest_while_seen(job.uid, launcher, StartsHere.LAUNCHER(), now)
+                        self._rests.prolong((job.uid, launcher), StartsHere.LAUNCHER(), now)
             may_stream = job.cpu_s < UNPROVEN_CPU_S and any(busy_ends[pipe] > 1 for pipe in job.pipes)
             if program.profile.is_worth_placing or not may_stream:
                 used[job.uid, program].append(job.cpu_s)
@@ -204,7 +190,7 @@ class Lifetimes:
             is_worth_it = program.profile.is_worth_placing or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
             is_allowed = program.profile.can_be_learned and not self.rest_of(uid, program, now)
             if is_worth_it and is_allowed and program.learned_as not in self._programs:
-                self._use(program.learned_as)
+                self._programs[program.learned_as] = None
                 new.append(program.learned_as)
         return new
 
@@ -212,20 +198,12 @@ class Lifetimes:
         """Take programs that a user is about to run.  Returns the new programs that are known to be worth placing."""
         new = [one for one in programs if one.profile.is_worth_placing and one not in self._programs]
         for program in new:
-            self._use(program)
+            self._programs[program] = None
         return new
-
-    def _rest_while_seen(self, uid: int, program: Executable, why: str, now: float) -> None:
-        """The rest ends a minute after the program was last seen so, unless it has a longer one."""
-        rest = self.rest_of(uid, program, now)
-        if rest is None or rest.until < now + FIRST_REST_S:
-            self._rests[uid, program] = ProgramRest(why, now + FIRST_REST_S, FIRST_REST_S)
-            _trim(self._rests, RESTS_MAX)
 
     def note_change(self, uid: int, program: Executable, changed_at: float) -> None:
         """Forget a rest that began before the program's file or script was last changed."""
-        if (rest := self._rests.get((uid, program))) is not None and rest.until - rest.length_s < changed_at:
-            del self._rests[uid, program]
+        self._rests.forget_older((uid, program), changed_at)
 
     def observe_delivery(self, cpu_s: float, delay_s: float, share: float) -> None:
         """Take the run time and run delay of home's jobs, each of which should get `share` of a processor.
@@ -242,47 +220,25 @@ class Lifetimes:
         if not (is_learned or run.program.is_worker) or self.rest_of(*key, now) is not None:
             return None
         if is_learned:
-            self._use(run.program.learned_as)
+            self._programs[run.program.learned_as] = None
         run = msgspec.structs.replace(run, home_cpu_s=run.home_cpu_s * self._delivered)
-        runs = [*self._runs.pop(key, [])[1 - _WINDOW :], run]
-        if not (why := _verdict(runs)):
-            if run.end == "ended" and is_learned:
-                self._note_on_host(run, now)
-            self._runs[key] = runs
-            _trim(self._runs, RESTS_MAX)
-            if len(runs) == _WINDOW:  # so its next rest is a first one again
-                self._rests.pop(key, None)
-            return None
-        self._host_runs = {one: found for one, found in self._host_runs.items() if one[:2] != key}
-        self._rests[key] = rest = _next_rest(self._rests.pop(key, None), why, now)
-        _trim(self._rests, RESTS_MAX)
-        return rest
+        if why := _verdict(self._rests.add_run(key, run)):
+            self._host_rests.forget_runs(lambda one: one[:2] == key)
+            return self._rests.begin(key, why, now)
+        self._rests.approve(key)
+        if run.end == "ended" and is_learned:
+            self._note_on_host(run, now)
+        return None
 
     def _note_on_host(self, run: PlacedRun, now: float) -> None:
         self._slow_hosts.ran(run.program.learned_as, run.node, run.cpu_s, now)
         if self.host_rest_of(run, now) is not None:
             return
         key = run.uid, run.program, run.node
-        runs = [*self._host_runs.pop(key, [])[1 - _WINDOW :], run]
-        if _are_slow(runs):
-            self._host_rests[key] = _next_rest(self._host_rests.pop(key, None), StartsHere.SLOW_RUNS(), now)
-            _trim(self._host_rests, HOST_PAIRS_MAX)
-            return
-        self._host_runs[key] = runs
-        _trim(self._host_runs, RESTS_MAX)
-        if len(runs) == _WINDOW:
-            self._host_rests.pop(key, None)
-
-    def _use(self, program: Executable) -> None:
-        self._programs.pop(program, None)
-        self._programs[program] = None
-        _trim(self._programs, PROGRAMS_MAX)
-
-
-def _next_rest(before: ProgramRest | None, why: str, now: float) -> ProgramRest:
-    is_again = before is not None and now < before.until + LONGEST_REST_S
-    length_s = min(2 * before.length_s, LONGEST_REST_S) if before and is_again else FIRST_REST_S
-    return ProgramRest(why, now + length_s, length_s)
+        if _are_slow(self._host_rests.add_run(key, run)):
+            self._host_rests.begin(key, StartsHere.SLOW_RUNS(), now)
+        else:
+            self._host_rests.approve(key)
 
 
 def _verdict(runs: list[PlacedRun]) -> str:
@@ -313,14 +269,9 @@ def _hosts_to_blame(runs: list[PlacedRun]) -> set[int]:
 def _are_slow(runs: list[PlacedRun], left_out: Container[int] = ()) -> bool:
     """Whether these latest runs of a program, but for those on the hosts `left_out`, got much less than at home."""
     if is_compiler := runs[-1].program.profile.is_worth_placing:  # its first runs have filled the caches of the hosts
-        runs = runs[_WINDOW // 2 :] if len(runs) == _WINDOW else []
+        runs = runs[WINDOW // 2 :] if len(runs) == WINDOW else []
     ended = [run for run in runs if run.end == "ended" and run.node not in left_out]
     cpu_s, home_cpu_s = sum(run.cpu_s for run in ended), sum(run.home_cpu_s for run in ended)
     if len(ended) < _JUDGED_AFTER:
         return not is_compiler and len(ended) > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
     return cpu_s < SLOWEST * home_cpu_s
-
-
-def _trim(table: dict[_Key, _Value], limit: int) -> None:
-    while len(table) > limit:
-        del table[next(iter(table))]

@@ -11,6 +11,7 @@ from collections.abc import Hashable, Mapping
 from typing import Final, Generic, TypeVar
 
 from balancer.links import LinkSpeed
+from omprotocol.bounded_dict import BoundedDict
 
 FIRST_RUN: Final = 500, 32e6
 """The round trips and bytes that are assumed of a program's first run on a host.  Its compiler may be unlike home's."""
@@ -36,16 +37,14 @@ class SlowHosts(Generic[_Program]):
     """The recent use of each program.  `now` is in seconds on a monotonic clock."""
 
     def __init__(self) -> None:
-        self._uses: dict[_Program, _Use] = {}
+        self._uses: BoundedDict[_Program, _Use] = BoundedDict(_PROGRAMS_MAX)
 
     def seen(self, program: _Program, now: float) -> None:
         """A run of the program competes for home's processors."""
-        use = self._uses[program] = self._uses.pop(program) if program in self._uses else _Use(now)
+        use = self._uses[program] = self._uses.get(program) or _Use(now)
         if now - use.seen_at > PAUSE_S:
             use.since = now
         use.seen_at = now
-        if len(self._uses) > _PROGRAMS_MAX:
-            del self._uses[next(iter(self._uses))]
 
     def ran(self, program: _Program, node: int, cpu_s: float, now: float) -> None:
         """A run has ended on a host."""

@@ -38,6 +38,7 @@ from migrated.wire.requests import (
     ShimStatus,
     StatusRequest,
 )
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -75,7 +76,7 @@ class HomeShims:
         self._starting: set[int] = set()
         self._shim_of: dict[int, _HomeShim] = {}
         self._unreadable_shims: set[int] = set()  # already logged; kept only while the shim is being polled
-        self._outcomes: dict[int, str] = {}
+        self._outcomes: BoundedDict[int, str] = BoundedDict(MAX_AWAY)
         self._recovering: set[int] = set()
         self._background: asyncio.TaskGroup | None = None
         self._has_adopted = False
@@ -332,5 +333,3 @@ class HomeShims:
             _log.error("process.not_recovered", extra={"pid": record.pid, "why": str(error)})
             return
         self._outcomes[record.pid] = outcome
-        while len(self._outcomes) > MAX_AWAY:
-            del self._outcomes[next(iter(self._outcomes))]

@@ -17,6 +17,7 @@ from omdiscd.admin.interfaces import MigrationControl, MoveTarget
 from omdiscd.admin.processes import not_yours
 from omdiscd.control.registry import Caller
 from omdiscd.core.admin_process import ProcessIdentity
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
 from omprotocol.timeouts import scaled
 
@@ -33,7 +34,7 @@ class Placement:
     def __init__(self, migration: MigrationControl) -> None:
         self._migration = migration
         self._waiting = 0
-        self._results: dict[int, tuple[int, asyncio.Future[str]]] = {}
+        self._results: BoundedDict[int, tuple[int, asyncio.Future[str]]] = BoundedDict(MAX_WAITING)
         self._ordered: dict[int, asyncio.Future[bool]] = {}
         self.order_start: Callable[[int, int, str], Awaitable[asyncio.Future[bool] | None]] | None = None
         """Arranges that a PID's exec of a file starts the program on a node. Its result tells whether that happened."""
@@ -51,10 +52,7 @@ class Placement:
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         ordered = self._ordered.get(who.pid)
         if to != "balance":
-            self._results.pop(who.pid, None)
             self._results[who.pid] = process_facts.owner(who.pid), result
-            if len(self._results) > MAX_WAITING:
-                del self._results[next(iter(self._results))]
 
         async def place() -> None:
             why_not = "the daemon failed or was stopped: see its log."

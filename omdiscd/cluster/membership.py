@@ -25,6 +25,7 @@ from omdiscd.io.interfaces import Interface
 from omdiscd.io.link_watch import LinkWatch
 from omdiscd.wire.messages import MembershipMessage, decode_message, encode_message
 from omdiscd.wire.seal import Drop, Opener, Sealer
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import next_beat
 
@@ -70,7 +71,7 @@ class Membership:
         self._primary = discovery.speech.me.addresses[0]
         self._broken_at = float("-inf")
         self._stranger_at = float("-inf")
-        self._strangers: dict[str, float] = {}
+        self._strangers: BoundedDict[str, float] = BoundedDict(STRANGERS_KEPT)
         self._heard_at: dict[tuple[int, str], float] = {}
         self._moved = asyncio.Event()
 
@@ -142,10 +143,7 @@ class Membership:
             if opened is Drop.OTHER_CLUSTER:
                 if self.has_retired_key(datagram, source[0], now):
                     return
-                self._strangers.pop(source[0], None)
                 self._strangers[source[0]] = now
-                if len(self._strangers) > STRANGERS_KEPT:
-                    del self._strangers[next(iter(self._strangers))]
             if opened is not Drop.FOREIGN:
                 self._report_stranger(opened, source[0], now)
             return

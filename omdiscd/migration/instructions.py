@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omdiscd.cluster.node import ThisNode
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.errors import MosixError
 
 REMEMBERED = 4096
@@ -27,7 +28,7 @@ class InstructionMoves:
         self, node: ThisNode, where: Callable[[int], int], move: Callable[[int, int], Awaitable[Mapping[str, Any]]]
     ) -> None:
         self._node, self._where, self._move = node, where, move
-        self._processes: dict[ProcessKey, _Missing] = {}
+        self._processes: BoundedDict[ProcessKey, _Missing] = BoundedDict(REMEMBERED)
 
     async def move(self, process: ProcessKey, needs: Collection[str]) -> Mapping[str, Any]:
         """Move it to the first node that has the features `needs` and takes it, home first.  Raises MosixError."""
@@ -36,8 +37,6 @@ class InstructionMoves:
             return {"pid": pid, "origin": current, "target": current, "already": True}
         missing = self._processes.setdefault(process, _Missing())
         missing.nodes.add(current)
-        if len(self._processes) > REMEMBERED:
-            del self._processes[next(iter(self._processes))]
         text = f"Process {pid} needs a processor with {', '.join(needs)}, and no such node is up"
         failure = MosixError("no-processor", f"{text}. It waits on node {current}; start one, or end the process.", 255)
         for node in (self._node.number, *(member.node for member in self._node.members() if member.is_up)):

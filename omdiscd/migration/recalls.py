@@ -11,6 +11,7 @@ from balancer.reasons import NotMoved
 from migrated.core.recall import Cause
 from migrated.probe.maps import SEMAPHORE_PREFIX
 from omdiscd.io.program_keys import siblings_key
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.reason import Reason, as_reason, reworded
 
 REST_S = 60.0
@@ -78,8 +79,8 @@ class Recalls:
     """
 
     def __init__(self) -> None:
-        self._last: dict[tuple[int, int], _Recall] = {}
-        self._programs: dict[str, _Recall] = {}
+        self._last: BoundedDict[tuple[int, int], _Recall] = BoundedDict(REMEMBERED)
+        self._programs: BoundedDict[str, _Recall] = BoundedDict(REMEMBERED)
         self._siblings_until = 0.0
         self.on_recall: Callable[[int, RecallOrder], None] = lambda _pid, _order: None
         """Gets each recall, also that of a process which has ended as soon as it was home."""
@@ -94,8 +95,6 @@ class Recalls:
         least_s = SEMAPHORE_REST_S if order.can_move_again else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
         self._last[pid, start_ticks] = _Recall(order.reason, now, rest_s)
-        if len(self._last) > REMEMBERED:
-            del self._last[next(iter(self._last))]
 
     def note_program(self, program: str, why: str | RecallOrder, now: float, pid: int = 0) -> None:
         """Record that the run `pid` of the program is recalled. One that can move again was no mistake.
@@ -117,8 +116,6 @@ class Recalls:
         elif before is not None and now < before.until + LONGEST_REST_S:
             rest_s = min(2 * before.rest_s, LONGEST_REST_S)
         self._programs[program] = _Recall(order.reason, now, rest_s)
-        if len(self._programs) > REMEMBERED:
-            del self._programs[next(iter(self._programs))]
 
     def rest(self, pid: int, start_ticks: int, now: float, program: str = "") -> str:
         """Why the balancer may not move the process yet; empty when it may."""

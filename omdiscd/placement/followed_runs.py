@@ -18,6 +18,7 @@ from omdiscd.admin.process_facts import MAX_PARENTS
 from omdiscd.io.program_keys import program_label
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import FollowedStay
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.job_stays import JobStay
 from omprotocol.reason import as_reason
 
@@ -31,7 +32,7 @@ class FollowedRuns:
         self._report = report
         self._admitted: dict[int, FollowedStay] = {}
         self._placed: dict[int, JobStay] = {}
-        self._why_no_host: dict[int, str] = {}
+        self._why_no_host: BoundedDict[int, str] = BoundedDict(_STARTING_MAX)
         self.commands: frozenset[int] = frozenset()
         self.rule_against: Callable[[int], str] = lambda _pid: ""
         """See `omdiscd.placement.candidates.rule_against`."""
@@ -39,10 +40,7 @@ class FollowedRuns:
     def starts_here(self, pid: int, why_no_host: Callable[[], str]) -> None:
         """Keep the reason of this moment: the stay is noted only after the exec, when the loads have changed."""
         if self.commands:
-            self._why_no_host.pop(pid, None)
             self._why_no_host[pid] = why_no_host()
-            if len(self._why_no_host) > _STARTING_MAX:
-                del self._why_no_host[next(iter(self._why_no_host))]
 
     def note(self, stay: JobStay) -> None:
         """Take a stay of the timeline, of which only the starts at home count."""

@@ -129,11 +129,12 @@ class StartEvent(msgspec.Struct, array_like=True):
     advice: str = ""
     details: dict[str, int | str] = {}
     variant: int = 0
+    is_worker: bool = False
 
     @property
     def program(self) -> Executable:
         """What the process counts as."""
-        return Executable(self.path, self.variant)
+        return Executable(self.path, self.variant, self.is_worker)
 
     @property
     def reason(self) -> Reason:

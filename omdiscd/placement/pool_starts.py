@@ -20,6 +20,7 @@ from omdiscd.io.program_keys import program_of
 from omdiscd.migration.recalls import Recalls
 from omdiscd.placement.busy_jobs import executable_of, fits_message
 from omdiscd.placement.messages import CatchPool, PoolPlanned, StartEvent, ToCatcher
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -44,7 +45,7 @@ class PoolStarts:
         self._lifetimes, self._recalls, self._balancing = lifetimes, recalls, balancing
         self._open_link, self._send = open_link, send
         self._plans: dict[int, asyncio.Future[dict[int, int]]] = {}
-        self._keys: dict[tuple[int, Executable], str] = {}
+        self._keys: BoundedDict[tuple[int, Executable], str] = BoundedDict(_PROGRAMS_MAX)
         """By user and program of the workers that have been placed: what the balancer knows them as."""
 
     async def prepare(self, parent: int, workers: int) -> int:
@@ -88,7 +89,4 @@ class PoolStarts:
         """A worker has started on its host."""
         if key := program_of(event.pid):
             self._balancing.note_placed_worker(event.pid, event.node, key)
-            self._keys.pop((event.uid, event.program), None)
             self._keys[event.uid, event.program] = key
-            if len(self._keys) > _PROGRAMS_MAX:
-                del self._keys[next(iter(self._keys))]

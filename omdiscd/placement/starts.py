@@ -220,7 +220,7 @@ class Starts:
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:
         facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code, attempt.uid, why.advice
-        more = dict(why.details), attempt.program.variant
+        more = dict(why.details), attempt.program.variant, attempt.program.is_worker
         self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts, *more))
         self._report_soon(is_urgent=attempt.is_ordered)
 

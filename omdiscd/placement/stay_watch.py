@@ -17,6 +17,7 @@ import msgspec
 
 from migrated.linux.procfs import read_proc
 from omdiscd.core.job_files import file_of
+from omprotocol.bounded_dict import BoundedDict
 from omprotocol.job_stays import JobStay
 
 WATCHED_MAX: Final = 256
@@ -39,7 +40,7 @@ class StayWatch:
         self._timer: asyncio.TimerHandle | None = None
         self._lasting: dict[int, JobStay] = {}
         self._pidfds: dict[int, int] = {}
-        self._untold: dict[tuple[int, float], JobStay] = {}
+        self._untold: BoundedDict[tuple[int, float], JobStay] = BoundedDict(UNTOLD_MAX)
         self.on_stay: Callable[[JobStay], None] = lambda _stay: None
         """Gets each stay at once, when it begins and when it ends."""
         self.has_gap = False
@@ -113,8 +114,6 @@ class StayWatch:
     def _tell(self, stay: JobStay) -> None:
         self.on_stay(stay)
         self._untold[stay.pid, stay.began] = stay
-        if len(self._untold) > UNTOLD_MAX:
-            del self._untold[next(iter(self._untold))]
 
 
 def _described(pid: int, began: float, how: Literal["started", "placed"], node: int) -> JobStay | None:

@@ -8,7 +8,6 @@ only after it has decrypted a datagram.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from enum import Enum
 from typing import NamedTuple
 
@@ -18,6 +17,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from omdiscd.wire.header import HEADER_BYTES, MESSAGE_LIMIT_BYTES, DatagramHeader, pack_header, unpack_header
+from omprotocol.bounded_dict import BoundedDict
 
 KEYS_KEPT = 8192
 """Derived keys of other daemons kept at a time; 4096 members, restarted once each."""
@@ -79,7 +79,7 @@ class Opener:
         self._cluster_key = cluster_key
         self._label = label
         self._key_id = key_id(cluster_key, label)
-        self._ciphers: OrderedDict[tuple[int, bytes], ChaCha20Poly1305] = OrderedDict()
+        self._ciphers: BoundedDict[tuple[int, bytes], ChaCha20Poly1305] = BoundedDict(KEYS_KEPT)
         self._derived_in_second = 0
         self._second = -1
 
@@ -103,8 +103,6 @@ class Opener:
             return Drop.FORGED
         if is_new:
             self._ciphers[sender] = cipher
-            if len(self._ciphers) > KEYS_KEPT:
-                self._ciphers.popitem(last=False)
         return Opened(header, message)
 
     def _may_derive(self, now: float) -> bool:

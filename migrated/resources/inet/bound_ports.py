@@ -29,6 +29,7 @@ from migrated.resources.inet.user_sockets import (
     set_pktinfo,
     set_recverr,
 )
+from omprotocol.bounded_dict import BoundedDict
 
 _log = logging.getLogger(__name__)
 PORTS_MAX = 1024
@@ -53,7 +54,7 @@ class _Port:
     sock: socket.socket
     kept: InheritedSocket | None = None
     is_taking: bool = False
-    source_by_target: dict[Address, Address] = field(default_factory=dict)
+    source_by_target: BoundedDict[Address, Address] = field(default_factory=lambda: BoundedDict(_TARGETS_MAX))
     beside: list[InheritedSocket] = field(default_factory=list)
 
     @property
@@ -78,10 +79,7 @@ class _Port:
 
     def send(self, packet: Packet, data: bytes) -> None:
         """Send a datagram for the body.  Raises OSError."""
-        self.source_by_target.pop(packet.destination, None)
         self.source_by_target[packet.destination] = packet.origin
-        if len(self.source_by_target) > _TARGETS_MAX:
-            del self.source_by_target[next(iter(self.source_by_target))]
         try:
             self.sock.sendto(data, socket.MSG_DONTWAIT, packet.destination)
         except OSError as error:

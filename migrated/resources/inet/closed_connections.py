@@ -7,6 +7,7 @@ it, so that reading the remaining data would end in an error.
 from __future__ import annotations
 
 from migrated.core.ip_packets import FIN, RST, TCP, Address, Packet, fin_ack, parse
+from omprotocol.bounded_dict import BoundedDict
 
 _REMEMBERED_MAX = 4096
 _Ends = tuple[Address, Address]
@@ -16,14 +17,11 @@ class ClosedConnections:
     """The recently closed connections of one process tree, keyed by the peer's address and the body's."""
 
     def __init__(self) -> None:
-        self._known: dict[_Ends, bool] = {}
+        self._known: BoundedDict[_Ends, bool] = BoundedDict(_REMEMBERED_MAX)
 
     def add(self, ends: _Ends) -> None:
         """Record a closed connection.  The proxy namespace may still be delivering its last data."""
-        self._known.pop(ends, None)
         self._known[ends] = False
-        if len(self._known) > _REMEMBERED_MAX:
-            del self._known[next(iter(self._known))]
 
     def take_over(self, ends: _Ends) -> None:
         """Answer the body's packets on this connection from now on, instead of passing them to the proxy namespace.

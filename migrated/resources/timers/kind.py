@@ -20,6 +20,7 @@ from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.resource import Resource
 from migrated.wire.messages import Prepare, Section
+from omprotocol.bounded_dict import BoundedDict
 
 _COUNTED_MAX: Final = 4096
 
@@ -36,13 +37,11 @@ class TimerCounts:
 
     def __init__(self, arrived: Container[int]) -> None:
         self._arrived = arrived
-        self._counts: dict[int, int] = {}
+        self._counts: BoundedDict[int, int] = BoundedDict(_COUNTED_MAX)
 
     def admits(self, pid: int) -> bool:
         """The process is about to create a timer.  Returns whether home could reach its id."""
-        self._counts[pid] = count = self._counts.pop(pid, 0) + 1
-        if len(self._counts) > _COUNTED_MAX:
-            del self._counts[next(iter(self._counts))]
+        self._counts[pid] = count = self._counts.get(pid, 0) + 1
         return pid not in self._arrived and count <= SKIPPED_IDS_MAX
 
 

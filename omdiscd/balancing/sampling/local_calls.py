@@ -17,6 +17,7 @@ from typing import Final
 
 from migrated.core.syscall_table import TABLE
 from omdiscd.balancing.sampling.call_sites import CallSites, KernelEntry
+from omprotocol.bounded_dict import BoundedDict
 
 log = logging.getLogger(__name__)
 _LOCAL_NAMES: Final = {
@@ -59,7 +60,7 @@ class LocalCalls:
 
     def __init__(self) -> None:
         self._sampled: dict[tuple[int, int], _Sampled] = {}
-        self._programs: dict[str, float] = {}
+        self._programs: BoundedDict[str, float] = BoundedDict(MAX_PROGRAMS)
 
     def share(self, pid: int, start_ticks: int, program: str) -> float:
         """The share of the process's system time that goes to LOCAL_CALLS, 0 to 1. Starts to sample it.
@@ -73,10 +74,7 @@ class LocalCalls:
             sampled.total += len(entries)
             sampled.local += _count_local(pid, entries) if entries else 0
             if sampled.total >= LEAST_SAMPLES:
-                self._programs.pop(program, None)
                 self._programs[program] = sampled.local / sampled.total
-                if len(self._programs) > MAX_PROGRAMS:
-                    del self._programs[next(iter(self._programs))]
         return self._programs.get(program, 0.0)
 
     def keep_only(self, processes: Container[tuple[int, int]]) -> None:
