@@ -33,7 +33,7 @@ from migrated.home.kind_contexts import KindContexts
 from migrated.home.processors import register_reasons, repair_loaders, trace_returned
 from migrated.home.receive_memory import receive_memory
 from migrated.home.recovery.notices import announce_difference
-from migrated.home.return_plan import forked_on_host, plan_restore
+from migrated.home.return_plan import check_room, forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
 from migrated.inplace.attachments import Attachments
 from migrated.inplace.deputy_memory import DeputyMemory
@@ -142,6 +142,7 @@ async def migrate_back(
         if home.points.is_holding:
             home.points.void(WhyLost.VOID_MOVE())
         with planned_return(home, back, memory.areas) as planned:
+            check_room(home, back)
             await deliver_output(home)
             await progress(MoveProgress("copy"))
             await home.at("home-captured")
