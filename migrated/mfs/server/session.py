@@ -141,6 +141,8 @@ class ServerSession:
         """Held to remove one of `files`, since another thread uses their descriptors (see job_files)."""
         self.ended_jobs: deque[int] = deque()
         """With `has_no_opens`: the jobs whose files that thread has released, and for which no RELEASE will come."""
+        self.promised: dict[tuple[int, int], tuple[int, int]] = {}
+        """For each file with held writes: the size and the mtime, in nanoseconds, that they give it."""
         self.write_failed: Callable[[int, int], None] = lambda job, error: None
         """Is given the job and the errno when a write fails that the job takes for done (see undo/failed_writes)."""
         self.requester = 0
@@ -275,6 +277,8 @@ class ServerSession:
             self.ahead += self.credits.withdrawal((st.st_dev, st.st_ino))
         mode, ino, device, links, uid, gid, size, atime_s, _, ctime_s = st
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
+        if self.promised and (promised := self.promised.get((device, ino))):
+            size, mtime_ns = max(size, promised[0]), max(mtime_ns, promised[1])
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
         rdev, atime_s = st.st_rdev, int(atime_s)
         if self.tags_devices:
