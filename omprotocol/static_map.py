@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
 from omprotocol.errors import MosixError
-from omprotocol.text_files import UNDECODABLE, lines_of, place
+from omprotocol.text_files import UNDECODABLE, place
 
 MAX_NODE = 65535
 MAX_ENTRIES = 256
@@ -102,7 +102,7 @@ def parse_map(text: str, resolve: Resolve, source: str = "") -> StaticMap:
     """Read and check a map. Raises MosixError `bad-map` that names the file `source`, the line and the cause."""
     ranges: list[MapRange] = []
     aliases: list[MapAlias] = []
-    for number, line in enumerate(lines_of(text), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         content = line.partition("#")[0].strip()
         if not content:
             continue

@@ -1,9 +1,8 @@
-"""Reads configuration files whatever their encoding marks and line ends, and formats messages about errors in them."""
+"""Reads configuration files within a size limit, and formats messages about errors in them."""
 
 from __future__ import annotations
 
-import codecs
-import re
+import io
 from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
@@ -36,26 +35,18 @@ def read_for_editing(path: Path) -> str:
 
 
 def read_stream(file: BinaryIO, name: str, code: str) -> str:
-    """The text, without byte order marks and with "\\n" as the line end.
+    """The text, without a byte order mark and with "\n" as the line end.  Closes the file.
 
-    Raises MosixError `code` for more than LIMIT_BYTES, and for what is not text.
+    Raises MosixError `code` for more than LIMIT_BYTES characters, and for what is not text in UTF-8.
     """
-    data = file.read(LIMIT_BYTES + 1)
-    if len(data) > LIMIT_BYTES:
+    with io.TextIOWrapper(file, encoding="utf-8-sig", errors="replace") as decoded:
+        text = decoded.read(LIMIT_BYTES + 1)
+    if len(text) > LIMIT_BYTES:
         raise MosixError(code, f"{name}: the file is too big: the limit is {LIMIT_BYTES >> 20} MiB", EXIT_FAILED)
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = "\n".join(lines_of(data.decode("utf-16" if is_utf16 else "utf-8", errors="replace")))
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise MosixError(code, f"{place(name, line)}this is not plain text: save the file as UTF-8", EXIT_FAILED)
     return text
-
-
-def lines_of(text: str) -> list[str]:
-    """The lines as an editor counts them; `str.splitlines` would also end a comment at a form feed, for example."""
-    # The look-behind searches each run of carriage returns only once.
-    lines = re.split(r"(?<!\r)\r*\n|\r", text.removesuffix("\x1a"))  # DOS editors end a file with Ctrl-Z
-    return [line.removeprefix("\ufeff") for line in lines]
 
 
 def place(name: str, line: int = 0) -> str:

@@ -14,7 +14,7 @@ from omdiscd.configuration.config import INTERFACES_MAX
 from omdiscd.core.admin import AdminSettings, change
 from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.static_map import MAX_NODE
-from omprotocol.text_files import UNDECODABLE, lines_of, place, read_text, suggestion
+from omprotocol.text_files import UNDECODABLE, place, read_text, suggestion
 
 FILE_NAME = "openmosix.config"
 VARIABLES = (
@@ -73,7 +73,7 @@ def parse_openmosix_config(text: str, name: str = FILE_NAME) -> OpenmosixConfig:
     places: dict[str, str] = {}
     warnings: list[str] = []
     assignments = 0
-    for number, line in enumerate(lines_of(text), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         where = place(name, number)

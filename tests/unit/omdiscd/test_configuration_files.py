@@ -30,7 +30,6 @@ WAYS_TO_SAVE: dict[str, Callable[[str], bytes]] = {
     "bom": lambda text: codecs.BOM_UTF8 + text.encode(),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
-    "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "trailing comments": lambda text: text.replace("\n", "  # rack A\n").encode(),
     "latin-1 comments": lambda text: text.replace("\n", "\t# B\xfcro \x85 more\n").encode("latin-1"),
     "unicode line separator": lambda text: ("# one\u2028two\n" + text).encode(),
@@ -69,6 +68,13 @@ def test_a_fifo_is_refused_and_carriage_returns_are_cheap(tmp_path, read, text):
     assert read(tmp_path / "returns") == read(tmp_path / "plain")
 
 
+@pytest.mark.parametrize(("read", "text"), FILES, ids=["map", "config", "toml"])
+def test_a_file_in_utf_16_is_refused_with_the_cure(tmp_path, read, text):
+    (tmp_path / "saved").write_text(text, encoding="utf-16")
+    with pytest.raises(MosixError, match=r"saved, line 1: .* save the file as UTF-8"):
+        read(tmp_path / "saved")
+
+
 OUTSIZED = {
     "dotted key": ("a" + ".a" * 20_000 + " = 1", "line 3: .*more than 1000 keys"),
     "dotted heading": ("[a" + '."#"' * 20_000 + "]", "line 3: .*more than 1000 keys"),
@@ -100,7 +106,7 @@ def test_the_daemon_and_the_commands_have_the_same_limits(paths, monkeypatch, na
 def test_comments_and_strings_do_not_count_as_keys(paths, monkeypatch):
     programs = ", ".join(f'"/opt/a.b/[c]={number}"' for number in range(2000))
     text = "# a.b = [\n" * 2000 + f"[timeouts]\nscale = 3\n[balancing]\nexclude_programs = [{programs}]\n"
-    paths.config_file.write_text(text, encoding="utf-16")
+    paths.config_file.write_text(text)
     monkeypatch.setenv("OPENMOSIX_ETC_DIR", str(paths.etc_dir))
     assert load_config(paths.config_file).timeouts.scale == timeouts.scale.__wrapped__() == 3
 
