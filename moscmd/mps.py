@@ -18,6 +18,7 @@ from moscmd.command import VERSION, print_json, printable, run
 from moscmd.process_places import Places, ProcessPlace, ask_places
 from moscmd.process_use import use_of, with_fields
 from moscmd.ps_columns import WORD, cells, field_of
+from moscmd.table import aligned
 from omprotocol.at_home import require_home
 from omprotocol.checkpoint_list import protection_notice
 from omprotocol.control import request
@@ -250,15 +251,8 @@ def _table(rows: list[dict[str, Any]], names: tuple[str, ...], *, with_recovery:
             repeat = "-" if row["repeat_s"] is None else f"{row['repeat_s']:.0f}s"
             cells[-2:] = repeat, printable(row["why_lost"])
         shown.append(cells)
-    widths = [max(len(line[index]) for line in shown) for index in range(len(columns))]
     left = {"user", "comm", "stat", "cantmove", "why_lost"}
-    return "\n".join(
-        " ".join(
-            cell.ljust(width) if name in left else cell.rjust(width)
-            for cell, width, name in zip(line, widths, columns, strict=True)
-        ).rstrip()
-        for line in shown
-    )
+    return "\n".join(aligned(shown, {at for at, name in enumerate(columns) if name in left}, " "))
 
 
 def _ps(arguments: list[str]) -> subprocess.CompletedProcess[str]:

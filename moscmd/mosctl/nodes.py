@@ -7,11 +7,12 @@ from typing import Any
 from moscmd.command import print_json, printable
 from moscmd.mosctl.queries import FLAGS
 from moscmd.mosctl.request import QUERY_S, ask_problems
+from moscmd.table import aligned
 from omprotocol.control import request
 from omprotocol.errors import EXIT_OK
 
 _HEAD = ("NODE", "NAME", "ADDRESS", "STATE", "CPUS", "LOAD", "FREE", "GUESTS")
-_TEXT_COLUMNS = ("NAME", "ADDRESS", "STATE")
+_TEXT_COLUMNS = tuple(map(_HEAD.index, ("NAME", "ADDRESS", "STATE")))
 
 
 def nodes(as_json: bool) -> int:
@@ -23,15 +24,7 @@ def nodes(as_json: bool) -> int:
     if as_json:
         print_json("nodes", {"node": table["node"], "nodes": rows})
         return EXIT_OK
-    lines = [_HEAD, *map(_cells, rows)]
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    for line in lines:
-        columns = zip(_HEAD, line, widths, strict=True)
-        print(
-            "  ".join(
-                text.ljust(width) if head in _TEXT_COLUMNS else text.rjust(width) for head, text, width in columns
-            )
-        )
+    print(*aligned([_HEAD, *map(_cells, rows)], _TEXT_COLUMNS), sep="\n")
     for row in rows:
         for why in row["problems"]:
             print(printable(f"Node {row['node']} takes none of your jobs: {why.rstrip('.')}."))

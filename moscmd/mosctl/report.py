@@ -9,6 +9,7 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl.request import QUERY_S
+from moscmd.table import aligned
 from omprotocol.control import request
 from omprotocol.errors import EXIT_OK
 from omprotocol.process_rows import user_name
@@ -135,10 +136,4 @@ def _cells(counts: Mapping[str, Any]) -> tuple[str, str, str]:
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    if not rows:
-        return []
-    widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]
-    return [
-        "",
-        *("  ".join([first.ljust(widths[0]), *map(str.rjust, rest, widths[1:])]) for first, *rest in (head, *rows)),
-    ]
+    return ["", *aligned([head, *rows], left={0})] if rows else []
