@@ -25,11 +25,6 @@ NO_EXEC_PID: Final = MARKER_PID + 3
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 LOCAL_OPTION: Final = "local"
-LOOKUPS: Final = (59, 257, 262, 267, 269, 332, 439)
-"""execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
-they come from OWN_CODE, which in Go makes all system calls."""
-MAY_CONFINE: Final = (157, 444, 446)
-"""prctl(2), landlock_create_ruleset(2) and landlock_restrict_self(2).  The shim of a local guest must know of them."""
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -709,3 +704,10 @@ def entry_for(number: int) -> tuple[str, Rule]:
     if number == FOREIGN:
         return "a system call of i386", Recall(Cause.PROGRAM_32_BIT)
     return TABLE.get(number, (f"system call {number}", RECALL))
+
+
+LOOKUPS: Final = numbers_of("execve openat newfstatat readlinkat faccessat statx faccessat2")
+"""execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
+they come from OWN_CODE, which in Go makes all system calls."""
+MAY_CONFINE: Final = numbers_of("prctl landlock_create_ruleset landlock_restrict_self")
+"""The shim of a local guest must know of them."""

@@ -3,7 +3,7 @@
 CRIU restarts the calls that the kernel would restart after a signal, except those that resume through a restart block,
 which stays in the old kernel.  It makes these fail with EINTR, which a program without signal handlers never expects.
 A restarted call waits only for the time that it had left (probe/timed_waits.py).  If a signal is about to be handled,
-the call is left alone, because the program may rely on EINTR.  System call numbers are from asm/unistd_64.h.
+the call is left alone, because the program may rely on EINTR.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import signal
 from collections.abc import Iterable, Mapping
 
 from migrated.core.syscall_rules import is_intercepted, verdicts
-from migrated.core.syscall_table import TABLE
+from migrated.core.syscall_table import TABLE, numbers_of
 from migrated.images.image import edit_core, images_of
 from migrated.images.messages import Entry
 from migrated.images.processes import core_path, queued_signals, signal_number, tasks
@@ -22,35 +22,66 @@ from migrated.probe.sockets.finished_connects import CONNECT
 from migrated.probe.status import descendants
 from migrated.probe.timed_waits import RESTARTED, Wait
 
-WITH_RESTART_BLOCK = frozenset({7, 35, 202, 230})
-"""poll, nanosleep, futex, clock_nanosleep: the calls with a restart block."""
-_TIMED_ON_SOCKETS = frozenset({0, 1, 19, 20, 42, 43, 44, 45, 46, 47, 288, 299, 307})
-"""read, write, readv, writev, connect, accept, sendto, recvfrom, sendmsg, recvmsg, accept4, recvmmsg, sendmmsg."""
-_READING_A_PATH = frozenset({2, 4, 6, 21, 80, 89, 137, 191, 192, 194, 195, 257, 262, 267, 269, 303, 332, 437, 439})
-"""open, stat, lstat, access, chdir, readlink, statfs, getxattr, listxattr, name_to_handle_at, and their variants."""
-_CHANGING_A_NAME = frozenset({49, 82, 83, 84, 85, 86, 87, 88, 133, 258, 259, 263, 264, 265, 266, 316})
-"""bind, rename, mkdir, rmdir, creat, link, unlink, symlink, mknod, and their variants."""
-_CHANGING_A_FILE = frozenset({76, 90, 92, 94, 132, 188, 189, 197, 198, 235, 260, 261, 268, 280, 452})
-"""truncate, chmod, chown, utime, setxattr, removexattr, and their variants."""
-WITH_A_PATH = _READING_A_PATH | _CHANGING_A_NAME | _CHANGING_A_FILE | {59, 254, 322}
-"""Also execve, inotify_add_watch and execveat.  In a RecallMount, freezing makes them fail with EINTR
-(guest/recalls.py)."""
-_CHANGING_AN_OPEN_FILE = frozenset({18, 77, 91, 93, 190, 199, 296, 326, 328})
-"""pwrite64, ftruncate, fchmod, fchown, fsetxattr, fremovexattr, pwritev, copy_file_range, pwritev2: /mfs holds them."""
-_IN_A_MOUNT = WITH_A_PATH | _CHANGING_AN_OPEN_FILE | {17, 40, 275, 295, 327}
-"""Also pread64, sendfile, splice, preadv and preadv2, since a read there waits for home."""
-INTERRUPTED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS | _IN_A_MOUNT
-"""semop, rt_sigtimedwait, io_getevents, semtimedop, epoll_wait, epoll_pwait, fallocate (on a tmpfs), io_pgetevents,
-epoll_pwait2: even stopping or freezing makes them fail with EINTR.  The same holds for calls on sockets with
+WITH_RESTART_BLOCK = frozenset(numbers_of("poll nanosleep futex clock_nanosleep"))
+_TIMED_ON_SOCKETS = frozenset(
+    numbers_of("read write readv writev connect accept sendto recvfrom sendmsg recvmsg accept4 recvmmsg sendmmsg")
+)
+_READING_A_PATH = frozenset(
+    numbers_of(
+        "open stat lstat access chdir readlink statfs getxattr lgetxattr listxattr llistxattr openat "
+        "newfstatat readlinkat faccessat name_to_handle_at statx openat2 faccessat2"
+    )
+)
+_CHANGING_A_NAME = frozenset(
+    numbers_of(
+        "bind rename mkdir rmdir creat link unlink symlink mknod mkdirat mknodat unlinkat renameat linkat "
+        "symlinkat renameat2"
+    )
+)
+_CHANGING_A_FILE = frozenset(
+    numbers_of(
+        "truncate chmod chown lchown utime setxattr lsetxattr removexattr lremovexattr utimes fchownat "
+        "futimesat fchmodat utimensat fchmodat2"
+    )
+)
+WITH_A_PATH = (
+    _READING_A_PATH | _CHANGING_A_NAME | _CHANGING_A_FILE | set(numbers_of("execve inotify_add_watch execveat"))
+)
+"""In a RecallMount, freezing makes them fail with EINTR (guest/recalls.py)."""
+_CHANGING_AN_OPEN_FILE = frozenset(
+    numbers_of("pwrite64 ftruncate fchmod fchown fsetxattr fremovexattr pwritev copy_file_range pwritev2")
+)
+"""/mfs holds them."""
+_IN_A_MOUNT = WITH_A_PATH | _CHANGING_AN_OPEN_FILE | set(numbers_of("pread64 sendfile splice preadv preadv2"))
+"""A read there waits for home too."""
+INTERRUPTED_BY_STOPS = (
+    frozenset(
+        numbers_of(
+            "semop rt_sigtimedwait io_getevents semtimedop epoll_wait epoll_pwait fallocate io_pgetevents epoll_pwait2"
+        )
+    )
+    | _TIMED_ON_SOCKETS
+    | _IN_A_MOUNT
+)
+"""Even stopping or freezing makes them fail with EINTR: fallocate only on a tmpfs, and calls on sockets only with
 SO_RCVTIMEO or SO_SNDTIMEO (signal(7))."""
-ALWAYS_INTERRUPTED = frozenset({7, 23, 34, 35, 65, 69, 70, 128, 130, 220, 230, 232, 270, 271, 281, 441})
+ALWAYS_INTERRUPTED = frozenset(
+    numbers_of(
+        "poll select pause nanosleep semop msgsnd msgrcv rt_sigtimedwait rt_sigsuspend semtimedop "
+        "clock_nanosleep epoll_wait pselect6 ppoll epoll_pwait epoll_pwait2"
+    )
+)
 """Sleeps, and waits for descriptors, signals or System V objects: SA_RESTART does not apply (signal(7))."""
 _INTERCEPTED = frozenset(number for number, (_, rule) in TABLE.items() if any(map(is_intercepted, verdicts(rule))))
-_MAY_BLOCK = ALWAYS_INTERRUPTED | {2, 16, 46, 72, 103, 208, 242, 243, 249, 257, 307, 333, 426, 455}
-"""Also open, ioctl, sendmsg, fcntl, syslog, io_getevents, mq_timedsend, mq_timedreceive, request_key, openat, sendmmsg,
-io_pgetevents, io_uring_enter and futex_wait: the intercepted calls that a signal can interrupt at home too."""
-NEVER_INTERRUPTED = frozenset({56, 57, 58, 59, 322, 435}) | _INTERCEPTED - _MAY_BLOCK
-"""clone, fork, vfork, execve, execveat, clone3, and the calls that block only because the jail intercepts them."""
+_MAY_BLOCK = ALWAYS_INTERRUPTED | set(
+    numbers_of(
+        "open ioctl sendmsg fcntl syslog io_getevents mq_timedsend mq_timedreceive request_key openat "
+        "sendmmsg io_pgetevents io_uring_enter futex_wait"
+    )
+)
+"""The intercepted calls that a signal can interrupt at home too."""
+NEVER_INTERRUPTED = frozenset(numbers_of("clone fork vfork execve execveat clone3")) | _INTERCEPTED - _MAY_BLOCK
+"""Forks, execs, and the calls that block only because the jail intercepts them."""
 _SA_RESTART = 0x10000000
 _SIG_IGN = 1
 _SIGNALS_WITH_ACTIONS = [signo for signo in range(1, 65) if signo not in (signal.SIGKILL, signal.SIGSTOP)]

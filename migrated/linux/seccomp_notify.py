@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 from migrated.core import syscall_filter, syscall_table
 from migrated.core.fork_rules import intercepting_forks
+from migrated.core.syscall_table import numbers_of
 from migrated.linux import syscalls
 
 OPEN, OPENAT = 2, 257
@@ -32,8 +33,7 @@ FSTATFS: Final = 138
 EPOLL_CTL: Final = 233
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
-POLLS: Final = (7, 23, 232, 270, 271, 281, 441)
-"""poll, select, epoll_wait, pselect6, ppoll, epoll_pwait, epoll_pwait2."""
+POLLS: Final = numbers_of("poll select epoll_wait pselect6 ppoll epoll_pwait epoll_pwait2")
 SEMAPHORE_PID: Final = syscall_table.SEMAPHORE_PID
 SENDMSG, SENDMMSG = 46, 307
 MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124

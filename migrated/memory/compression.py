@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from migrated.linux.tcp_progress import TcpProgress
+from migrated.linux.tcp_info import TcpProgress
 
 if sys.version_info >= (3, 14):
     from compression import zstd

@@ -14,13 +14,13 @@ import stat
 from typing import Final, NamedTuple
 
 from migrated.core.mapping_kinds import AIO_RING, IO_URING
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fields_of, read_proc, status_fields
 from migrated.probe.maps import maps_lines
 from migrated.probe.status import read_schedstat, read_syscall, syscalls_of_threads
 
-_READS: Final = frozenset({0, 17, 19, 295, 327})
-"""read, pread64, readv, preadv, preadv2."""
+_READS: Final = frozenset(numbers_of("read pread64 readv preadv preadv2"))
 _IO_DESTROY: Final = 207
 """It unmaps the ring of Linux AIO first, and then waits for the reads."""
 _COMPUTING_NS: Final = 10_000_000

@@ -44,7 +44,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 from migrated.core.page_runs import Run, size_of
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.buffers import buffer
-from migrated.linux.tcp_progress import progress_of
+from migrated.linux.tcp_info import progress_of
 from migrated.memory.compression import RecordCompressor, decompress
 from migrated.memory.process_vm import RUNS_LIMIT, ProcessMemory
 from migrated.wire.screened_listener import screened

@@ -10,17 +10,18 @@ import os
 import struct
 from collections.abc import Iterator
 
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_lines
 from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.status import syscalls_of_threads
 
 _READ, _READV, _SENDFILE, _SPLICE = 0, 19, 40, 275
-_ACCEPTS = (43, 288)
+_ACCEPTS = numbers_of("accept accept4")
 _RECVFROM, _RECVMSG, _RECVMMSG = 45, 47, 299
-_POLLS = (7, 271, 219)  # poll, ppoll, and restart_syscall for a poll
-_SELECTS = (23, 270)
-_EPOLLS = (232, 281, 441)
+_POLLS = numbers_of("poll ppoll restart_syscall")
+_SELECTS = numbers_of("select pselect6")
+_EPOLLS = numbers_of("epoll_wait epoll_pwait epoll_pwait2")
 _POLLIN, _MSG_PEEK = 0x41, 0x2
 _POLLFD = struct.Struct("=ihh")
 _IOVEC = struct.Struct("=QQ")

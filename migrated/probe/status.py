@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from migrated.core.login_rights import is_enforcing
+from migrated.core.syscall_table import numbers_of
 from migrated.core.watched_threads import WATCHED
 from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_field, status_fields
 from omprotocol.errors import MosixError
@@ -26,8 +27,8 @@ from omprotocol.known_programs import UNKNOWN, ProgramProfile, profile_of
 from omprotocol.paths import Paths
 
 _LINE_BYTES = 256
-_OPEN_FLAGS_AT: Final = {2: 1, 257: 2, 304: 2}
-"""For open, openat and open_by_handle_at: the index of the argument that has the flags."""
+_OPEN_FLAGS_AT: Final = dict(zip(numbers_of("open openat open_by_handle_at"), (1, 2, 2), strict=True))
+"""The index of the argument that has the flags."""
 _LIMITS = (
     "Max cpu time",
     "Max file size",

@@ -21,6 +21,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.procfs import innermost_id, read_stat_line
 from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
 
@@ -31,14 +32,14 @@ _MILLISECONDS: Final[dict[int, Register]] = {7: "rdx", 232: "r10", 281: "r10"}
 """poll, epoll_wait, epoll_pwait: the register that holds the timeout in milliseconds."""
 _TIMESPECS: Final[dict[int, Register]] = {35: "rdi", 128: "rdx", 202: "r10", 230: "rdx", 441: "r10"}
 """nanosleep, rt_sigtimedwait, futex, clock_nanosleep, epoll_pwait2: the register that points to the timeout."""
-_REMAINDERS: Final = {35: "rsi", 230: "r10"}
+_REMAINDERS: Final = dict(zip(numbers_of("nanosleep clock_nanosleep"), ("rsi", "r10"), strict=True))
 """The register that points to where an interrupted sleep stores its remaining time."""
-_RESTARTABLE: Final = (7, 35, 202, 230)
+_RESTARTABLE: Final = numbers_of("poll nanosleep futex clock_nanosleep")
 _ARGUMENTS: Final = ("rdi", "rsi", "rdx", "r10", "r8", "r9")
 _TIMER_ABSTIME, _FUTEX_COMMAND = 1, 0x7F
 _NANOSLEEP, _FUTEX, _FUTEX_WAIT_BITSET, _FUTEX_PRIVATE, _ANY_BITS = 230, 202, 9, 128, 0xFFFF_FFFF
-_SELECTS: Final = {23: 4, 270: 4, 271: 2}
-"""select, pselect6, ppoll: the argument that points to the timeout, which the kernel updates itself."""
+_SELECTS: Final = dict(zip(numbers_of("select pselect6 ppoll"), (4, 4, 2), strict=True))
+"""The argument that points to the timeout, which the kernel updates itself."""
 _TIMESPEC: Final = struct.Struct("=qq")
 _BELOW_STACK: Final = 128 + 64  # the red zone, and room for a timespec
 _CODE_BYTES: Final = 48

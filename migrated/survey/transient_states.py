@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
+from migrated.core.syscall_table import numbers_of
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.procfs import status_field
 from migrated.probe.fds import descriptor_limit_reason
@@ -32,8 +33,7 @@ COMPARING_TRIES = 10
 """How often a tree is briefly thawed because of `may_compare_files` or a signal handler.  Both can last for ever."""
 _CALLS_BY_NAME = frozenset({2, 4, 6})
 """open, stat and lstat of x86-64."""
-_CALLS_AT = frozenset({257, 262, 332})
-"""openat, newfstatat and statx."""
+_CALLS_AT = frozenset(numbers_of("openat newfstatat statx"))
 _INT = 0xFFFF_FFFF
 _AT_FDCWD = -100 & _INT
 _STATUS_MAX = 127

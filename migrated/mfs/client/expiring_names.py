@@ -15,12 +15,17 @@ import os
 from collections.abc import Callable
 from typing import Final
 
+from migrated.core.syscall_table import numbers_of
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.probe.status import read_syscall
 
-_WITHOUT_LOCK: Final = frozenset({4, 5, 6, 21, 59, 80, 89, 262, 267, 269, 322, 332, 439})
-"""The calls that only walk a path: stat, access, readlink and execve in all their forms, and chdir."""
+_WITHOUT_LOCK: Final = frozenset(
+    numbers_of(
+        "stat fstat lstat access execve chdir readlink newfstatat readlinkat faccessat execveat statx faccessat2"
+    )
+)
+"""The calls that only walk a path."""
 
 
 class ExpiringNames:

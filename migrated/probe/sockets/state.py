@@ -18,6 +18,7 @@ import msgspec
 from migrated.core.ip_packets import TCP, UDP
 from migrated.core.reasons.staying import Why
 from migrated.linux.syscalls import copy_descriptor
+from migrated.linux.tcp_info import tcp_info
 from migrated.probe.fds import socket_links
 from omprotocol.reason import Reason
 
@@ -29,8 +30,6 @@ CONNECT_IN_PROGRESS = Why.CONNECTING()
 ABOUT_TO_LISTEN = Why.ABOUT_TO_LISTEN()
 """Refusal reasons for transient states."""
 _NO_ADDRESS = ("", 0)
-_ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT = 120, 152
-"""tcpi_bytes_acked, tcpi_data_segs_in and _out in struct tcp_info (include/uapi/linux/tcp.h)."""
 
 
 UNIX = 256
@@ -106,7 +105,7 @@ def describe(sock: socket.socket) -> OpenSocket | None:
 
 def tcp_state(sock: socket.socket) -> int:
     """The socket's state, as in include/net/tcp_states.h.  Raises OSError if it is not a TCP socket."""
-    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
+    return tcp_info(sock).state
 
 
 def polled(sock: socket.socket, wanted: int) -> int:
@@ -118,8 +117,8 @@ def polled(sock: socket.socket, wanted: int) -> int:
 
 def was_connected(sock: socket.socket) -> bool:
     """Whether a closed TCP socket was ever connected, judged by its traffic counters.  Raises OSError."""
-    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGMENTS_AT + 8)
-    return any(info[at : at + 8] != bytes(8) for at in (_ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT))
+    info = tcp_info(sock)
+    return bool(info.bytes_acked or info.data_segs_in or info.data_segs_out)
 
 
 def has_peer(sock: socket.socket) -> bool:

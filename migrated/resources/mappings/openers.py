@@ -9,12 +9,13 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.process_title import PREFIX
 from migrated.probe.file_users import descends_from
 from migrated.probe.maps import read_status
 from migrated.probe.status import foreign_tracer, read_syscall
 
-_EXECS: Final = (59, 322)
+_EXECS: Final = numbers_of("execve execveat")
 _ASLEEP_WITHIN_S, _PAUSE_S = 1.0, 0.0005
 """The event can preempt the opener, which may then wait for several periods of a CPU quota."""
 

@@ -21,6 +21,7 @@ from typing import Final
 from migrated.core import name_services
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.credentials import Credentials
 from migrated.linux.seccomp_notify import SENDMMSG, SENDMSG, InterceptedCall, answer
 from migrated.probe.sockets.sent_descriptors import names_destination, read_memory, sent_descriptors
@@ -39,7 +40,7 @@ from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.rhythm import BEAT_S, next_beat
 
 CONNECT, SENDTO = 42, 44
-_GET_NAME: Final = (51, 52)  # getsockname, getpeername
+_GET_NAME: Final = numbers_of("getsockname getpeername")
 _ADDRESS_ARGUMENT: Final = {CONNECT: 1, SENDTO: 4}
 """The length follows it."""
 _ADDRESS_BYTES: Final = 110

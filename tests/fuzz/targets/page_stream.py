@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 
 from migrated.core.page_runs import Run, size_of
-from migrated.linux.tcp_progress import TcpProgress
+from migrated.linux.tcp_info import TcpProgress
 from migrated.memory.compression import RecordCompressor
 from migrated.memory.stream import StreamBroken, _Connection
 from tests.fuzz.byte_stream import ByteStream

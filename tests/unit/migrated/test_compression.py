@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from migrated.linux.tcp_progress import TcpProgress
+from migrated.linux.tcp_info import TcpProgress
 from migrated.memory.compression import RecordCompressor, decompress
 
 TEXT, RANDOM = memoryview(b"".join(b"%16d" % number for number in range(4096))), memoryview(os.urandom(65536))

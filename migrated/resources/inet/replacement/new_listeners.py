@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import os
 import socket
-import struct
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
@@ -22,6 +21,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.netns import inside, open_current
 from migrated.linux.poll import until_readable
 from migrated.linux.socket_options import Option, set_options
+from migrated.linux.tcp_info import tcp_info
 from migrated.probe.sockets.state import LISTENING, OpenSocket
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import socket_of
@@ -33,8 +33,6 @@ from migrated.resources.inet.replacement.new_connections import IP_FREEBIND, fil
 from migrated.resources.inet.splice import reset_on_close
 from omprotocol.timeouts import scaled
 
-_BACKLOG: Final = struct.Struct("=28xI")
-"""Of a listener: tcpi_sacked in struct tcp_info."""
 _TIMEOUT_S: Final = scaled(5.0)
 _FAILED_PAUSE_S: Final = 0.05
 
@@ -105,7 +103,7 @@ class NewListeners:
 
 def backlog_of(listener: socket.socket) -> int:
     """The backlog that listen(2) has given a TCP socket."""
-    return int(_BACKLOG.unpack(listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG.size))[0])
+    return tcp_info(listener).sacked
 
 
 def _bound(namespace: int, caller: Address) -> socket.socket:

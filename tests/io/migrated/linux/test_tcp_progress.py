@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from migrated.linux.tcp_progress import progress_of
+from migrated.linux.tcp_info import progress_of
 from omlab.node import wait_for
 
 SO_MAX_PACING_RATE = 47
