@@ -18,6 +18,7 @@ ALLOWED = {
     "math",
     "msgspec",
     "omprotocol.catalog",  # tests/test_architecture.py checks that these are pure too
+    "omprotocol.bounded_dict",
     "omprotocol.known_programs",
     "omprotocol.no_remedy",
     "omprotocol.reason",
