@@ -24,7 +24,8 @@ find_daemon() { daemon=$(cat "$run_directory/omdiscd.pid" 2>/dev/null) && daemon
 oldest_with_jobs=0.3.20270105
 
 has_jobs() {
-    for job in "$run_directory"/away/*/ "$run_directory"/guests/*/ "$run_directory"/placers/*/jobs/* "$run_directory"/standing/*/jobs/*; do
+    for job in "${OPENMOSIX_STATE_DIR:-/var/lib/openmosix}"/journal/*.json "$run_directory"/guests/*/guest.json \
+        "$run_directory"/placers/*/jobs/* "$run_directory"/standing/*/jobs/*; do
         [ ! -e "$job" ] || return 0
     done
     return 1

@@ -105,7 +105,9 @@ def test_the_python_of_an_installation_does_not_get_the_users_path(system: Path,
     assert Path(f"{system}.seen").read_text() == "unset\n"
 
 
-@pytest.mark.parametrize("job", ["", "away/7/", "guests/ab12/", "placers/1000/jobs/7.9.2", "standing/ab12/jobs/7.8"])
+@pytest.mark.parametrize(
+    "job", ["", "journal/7.json", "guests/ab12/guest.json", "placers/1000/jobs/7.9.2", "standing/ab12/jobs/7.8"]
+)
 @pytest.mark.parametrize(
     ("version", "is_previous"), [("", False), ("0.3.20270104.21529", False), ("0.3.20270105.101939", True)]
 )
@@ -114,8 +116,9 @@ def test_no_release_is_skipped_while_a_node_has_jobs(tmp_path, job, version, is_
     write(package / ("VERSION" if version else "__init__.py"), f"{version}\n")
     write(tmp_path / "run/placers/1000/shim.json")  # a placer without jobs
     if job:
-        write(tmp_path / "run" / (f"{job}record" if job.endswith("/") else job))
-    script = f"set -eu; OPENMOSIX_RUN_DIR={tmp_path}/run; . {CHECKOUT}/setup/daemon.sh; may_upgrade {tmp_path}/library"
+        write(tmp_path / "run" / job)
+    script = f"set -eu; OPENMOSIX_RUN_DIR={tmp_path}/run OPENMOSIX_STATE_DIR={tmp_path}/run; "
+    script += f". {CHECKOUT}/setup/daemon.sh; may_upgrade {tmp_path}/library"
     done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
     is_refused = bool(job) and not is_previous
     assert (done.returncode, "Run 'mosctl bring'" in done.stderr) == (int(is_refused), is_refused)
