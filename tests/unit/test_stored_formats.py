@@ -10,6 +10,7 @@ from ipaddress import IPv4Address
 import msgspec
 import pytest
 
+from migrated.checkpoint.file.reader import read_checkpoint
 from migrated.deputy.create import Deputy
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import read_guest
@@ -26,6 +27,7 @@ from omdiscd.balancing.speed import kept_speed
 from omdiscd.configuration.known_nodes_file import load_known_nodes
 from omdiscd.core.admin import to_plain
 from omdiscd.io.node_key import load_node_key
+from omdiscd.migration.checkpoint_jobs import JobList
 from omdiscd.placement.programs_file import load_programs
 from omprotocol import cluster_key, static_map
 from omprotocol.paths import Paths
@@ -35,9 +37,11 @@ from tests.support.paths import TESTS
 
 SAMPLES = TESTS / "samples"
 THIRD = SAMPLES / "c3951ee9"
+PLACING = pytest.mark.parametrize("release", [THIRD, SAMPLES / "15d2a9a9"], ids=lambda path: path.name)
+"""The releases with placed jobs and node keys."""
 
 
-@pytest.fixture(params=["0.1.0", "0.2.0", "c3951ee9"])
+@pytest.fixture(params=["0.1.0", "0.2.0", "c3951ee9", "15d2a9a9"])
 def release(request):
     return SAMPLES / request.param
 
@@ -87,7 +91,12 @@ def test_process_rules(release, monkeypatch):
 def test_key(release, tmp_path):
     shutil.copy(release / "example.key", key := tmp_path / "cluster.key")
     key.chmod(0o400)
-    fingerprints = {"0.1.0": "32bedfa67be372be", "0.2.0": "588dc29f168c60d6", "c3951ee9": "eb95db65f6da45ad"}
+    fingerprints = {
+        "0.1.0": "32bedfa67be372be",
+        "0.2.0": "588dc29f168c60d6",
+        "c3951ee9": "eb95db65f6da45ad",
+        "15d2a9a9": "6d7e10e7560a5b26",
+    }
     assert cluster_key.fingerprint(cluster_key.load(key)) == fingerprints[release.name]
 
 
@@ -116,15 +125,19 @@ def test_collector_database_with_every_table_filled(tmp_path):
     assert [sum(row["command"] == "om-zygote" for row in rows) for rows in processes] == [1, 1, 1]
 
 
-def test_collector_database_with_a_recovery(tmp_path):
-    shutil.copy(THIRD / "history.db", tmp_path)
+@pytest.mark.parametrize(
+    ("release", "moves"),
+    [("c3951ee9", [(35, 1, 3), (35, 3, 1), (87, 1, 2)]), ("15d2a9a9", [(36, 1, 2), (36, 2, 1), (36, 1, 2)])],
+)
+def test_collector_database_of_a_later_release(release, moves, tmp_path):
+    shutil.copy(SAMPLES / release / "history.db", tmp_path)
     with contextlib.closing(open_history(tmp_path / "history.db")) as history:
         whole = reading.as_json(history, 0, 2**40)
-    assert [(move["pid"], move["from"], move["to"]) for move in whole["moves"]] == [(35, 1, 3), (35, 3, 1), (87, 1, 2)]
+    assert [(move["pid"], move["from"], move["to"]) for move in whole["moves"]] == moves
     assert [mark["text"] for mark in whole["marks"]] == ["sample"]
 
 
-@pytest.mark.parametrize("state_dir", ["0.2.0", "c3951ee9", "c3951ee9/host"])
+@pytest.mark.parametrize("state_dir", ["0.2.0", "c3951ee9", "c3951ee9/host", "15d2a9a9", "15d2a9a9/host"])
 def test_accounting(state_dir):
     sample, loaded = stored(SAMPLES / state_dir / "accounting.json"), accounting_store.load(SAMPLES / state_dir)
     assert all(holds_all_of(*pair) for pair in zip(sample.pop("rows"), loaded.rows, strict=True))
@@ -132,12 +145,13 @@ def test_accounting(state_dir):
 
 
 def test_measured_speed():
-    assert (kept_speed(SAMPLES / "0.2.0"), kept_speed(THIRD)) == (12226, 20628)
+    assert (kept_speed(SAMPLES / "0.2.0"), kept_speed(THIRD), kept_speed(SAMPLES / "15d2a9a9")) == (12226, 20628, 22402)
 
 
-def test_programs():
-    programs = [[one.path, one.variant] for one in load_programs(THIRD)]
-    assert programs == stored(THIRD / "programs.json")["programs"]
+@PLACING
+def test_programs(release):
+    programs = [[one.path, one.variant] for one in load_programs(release)]
+    assert programs == stored(release / "programs.json")["programs"]
 
 
 def test_digests(tmp_path):
@@ -148,19 +162,21 @@ def test_digests(tmp_path):
     assert entries == stored(SAMPLES / "digests.json")["files"]
 
 
-def test_known_nodes():
-    sample = stored(THIRD / "known-nodes.json")["known"]
-    known = load_known_nodes(THIRD, base64.b64decode((THIRD / "example.key").read_text()))
+@PLACING
+def test_known_nodes(release):
+    sample = stored(release / "known-nodes.json")["known"]
+    known = load_known_nodes(release, base64.b64decode((release / "example.key").read_text()))
     for part in "nodes", "shut_out":
         assert all(holds_all_of(*pair) for pair in zip(sample[part], getattr(known, part), strict=True))
     assert known.retired_keys == [base64.b64decode(key) for key in sample["retired_keys"]]
 
 
 @pytest.mark.root
-def test_node_key(tmp_path):
-    shutil.copy(THIRD / "node.key", key := tmp_path / "node.key")
+@PLACING
+def test_node_key(release, tmp_path):
+    shutil.copy(release / "node.key", key := tmp_path / "node.key")
     key.chmod(0o400)
-    assert load_node_key(tmp_path).node_id == stored(THIRD / "known-nodes.json")["known"]["nodes"][0]["node_id"]
+    assert load_node_key(tmp_path).node_id == stored(release / "known-nodes.json")["known"]["nodes"][0]["node_id"]
 
 
 def test_records_of_a_placed_job(monkeypatch):
@@ -171,6 +187,25 @@ def test_records_of_a_placed_job(monkeypatch):
     jail = THIRD / "host/standing" / guest.migration_id
     assert holds_all_of(stored(jail / "shim.json"), read_shim(jail))
     assert read_usage(jail) == (1, pytest.approx(0.039627, abs=1e-6))
+
+
+def test_records_of_a_job_that_15d2a9a9_has_placed(monkeypatch):
+    monkeypatch.setattr(ShimRecord, "is_alive", True)
+    (away,), (guest,) = placed_away(SAMPLES / "15d2a9a9"), placed_guests(SAMPLES / "15d2a9a9/host")
+    assert (away.pid, away.start_ticks, away.node, away.uid) == (80, 259595, 2, 1000)
+    assert (guest.pid, guest.home, guest.uid, guest.shim_pid, guest.host_pid) == (80, 1, 1000, 84, 96)
+    jail = SAMPLES / "15d2a9a9/host/standing" / guest.migration_id
+    assert holds_all_of(stored(jail / "shim.json"), read_shim(jail))
+
+
+def test_a_checkpoint_of_15d2a9a9_and_its_list():
+    (job,) = JobList(SAMPLES / "15d2a9a9").read()
+    (listed,) = (SAMPLES / "15d2a9a9/checkpoints").iterdir()
+    assert holds_all_of(stored(listed), job)
+    with (SAMPLES / "15d2a9a9/job.ckpt").open("rb") as file:
+        checkpoint = read_checkpoint(file)
+    assert (checkpoint.job.pid, checkpoint.surroundings.saver.every_s) == (job.pid, 3600)
+    assert [one.path for one in checkpoint.surroundings.temporary] == [job.tmpdir, f"{job.tmpdir}/scratch"]
 
 
 def test_the_files_that_a_rollback_has_kept_are_listed_and_expire(tmp_path):
