@@ -37,6 +37,7 @@ from omprotocol.atomic_file import replace_file
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 from omprotocol.rhythm import PACE, next_beat
+from omprotocol.version import VERSION
 
 log = logging.getLogger(__name__)
 
@@ -52,6 +53,7 @@ class _Record(msgspec.Struct):
     pid: int
     start_ticks: int
     specification: str
+    version: str = ""
 
     def runs(self) -> bool:
         try:
@@ -94,8 +96,12 @@ class ClusterFiles:
         self._admin.end_files_with(lambda: self._end(SERVER))
         if not (is_settled := self._settle_mount_point()):
             log.warning("mfs.old_mount_in_use", extra={"path": self._mount_point})
+        is_client_old = (record := self._recorded(CLIENT)) is not None and record.version != VERSION
         try:
             while True:
+                if is_client_old and not _has_jobs(self._node.paths):  # their jails would lose /mfs
+                    is_client_old = False
+                    self._end(CLIENT)
                 is_settled = is_settled or self._settle_mount_point()
                 self._publish_nodes()
                 if self._published:
@@ -185,7 +191,7 @@ class ClusterFiles:
         self._end(name)
         try:
             pid = int(await self._shims.start(name, encoded, lambda: self._ended(name)))
-            record = _Record(pid, read_facts(pid).start_ticks, encoded.decode())
+            record = _Record(pid, read_facts(pid).start_ticks, encoded.decode(), VERSION)
         except (MosixError, ProcessVanished) as error:
             log.warning("mfs.not_started", extra={"shim": name, "why": str(error)})
             return
