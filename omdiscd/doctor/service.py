@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.accepted_accounts import AcceptedAccounts
+from migrated.core.same_people import SamePeople
 from omdiscd import __version__
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.membership import Membership
@@ -28,6 +29,7 @@ from omdiscd.doctor.absent import check_absent, check_overheard, check_strangers
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import check_machine
 from omdiscd.doctor.overhearing import overhear
+from omdiscd.doctor.people import check_people
 from omdiscd.doctor.ports import CONNECT_VERB, PortTests, Tried, checked
 from omdiscd.io.interfaces import interface_names, present_interfaces
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -64,6 +66,7 @@ class Probed(msgspec.Struct):
     has_seeds: bool = False
     accepted: AcceptedAccounts = False
     times_s: tuple[float, float] | None = None
+    same_people: SamePeople | None = None
 
 
 class Doctor:
@@ -119,6 +122,7 @@ class Doctor:
                 findings.append(verdicts.shell(self._why_jobs_stay(caller.pid)))
             findings += isolation
             users = await asyncio.to_thread(_ordinary_users)
+            users.sort(key=lambda user: user[0] != caller.uid)  # a finding names only the first few
 
             async def check(node: int, address: str) -> list[Finding]:
                 async with self._slots:
@@ -223,6 +227,7 @@ class Doctor:
         accepts_all = theirs is not None and theirs.accepts_other_accounts
         return [
             *verdicts.accounts(users, probed.users, are_accepted=accepts_all or probed.accepted),
+            check_people(member.node, probed.same_people, users, probed.users),
             clocks,
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
             *verdicts.streams(dict(probed.tried), dict(here), untried),
@@ -243,7 +248,10 @@ class Doctor:
         users = await asyncio.to_thread(_ordinary_users)
         accepted = self._migration.accepted_accounts
         times_s = asked_s, time.time()
-        return msgspec.structs.asdict(Probed(heard, users, tried, untried, self._has_seeds, accepted, times_s))
+        declared = self._node.config.accounts.same_people
+        return msgspec.structs.asdict(
+            Probed(heard, users, tried, untried, self._has_seeds, accepted, times_s, declared)
+        )
 
     async def _send_beacons(self, node: int) -> None:
         for _ in range(BEACONS):

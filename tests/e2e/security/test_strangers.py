@@ -51,6 +51,8 @@ def test_a_stranger_has_the_rights_of_other(nodes: list[Node]) -> None:
     for change in ("echo x >> public", "rm -f public", "mv public moved", "touch new", "ls closed", "touch public"):
         assert DENIED in says(first, f"cd /mfs/2/tmp/oms; {change}", "om"), change
     assert "not permitted" in says(first, "chmod 644 /mfs/2/tmp/oms/private", "om")
+    (people,) = (one for one in request(first, "doctor", node=2)["findings"] if one["check"] == "people")
+    assert people["text"].startswith("users of this node are strangers there")
     assert says(second, readable("/mfs/2"), "om") == ALL
     assert says(second, f"unshare --user --map-current-user --uts sh -c {shlex.quote(readable('/mfs/2'))}", "om") == ALL
 
