@@ -107,7 +107,7 @@ class TrackedProcess:
         self.sampled_at = now
 
     def recent_growth_per_s(self) -> float:
-        """Like `growth_per_s`, but a process that has just started here has grown by all its memory."""
+        """The growth of its memory in bytes per second; for a process that is young here, at least size by age."""
         sample = self.sample
         if sample is None or self.came_from or sample.age_s >= YOUNG_S:
             return self.growth_per_s

@@ -97,7 +97,7 @@ class HeldProcess:
             traced = Traced(self.pid, dies_with_us=True, stops_at_exit=self.may_fork)
             self._traced = traced
             traced.on_stop = self._stopped
-            # The catcher releases nothing before the deadline.
+            # After the deadline the catcher may have released it, so check.
             is_overdue = time.monotonic_ns() > self._caught.deadline_ns
             if is_overdue and waiting.wait_state(self.pid) != (self._caught.deadline_ns, False, False):
                 raise StaysHome(NotPlaced.START_SLOW())

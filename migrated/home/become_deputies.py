@@ -26,7 +26,7 @@ def become_deputies(home: HomeState, freezer: Freezer) -> None:
 
 
 def make_originals_deputies(home: HomeState, freezer: Freezer | None) -> dict[int, Deputy]:
-    """The first half of `become_deputies`, which blocks and may run in any thread."""
+    """Turn the frozen processes into deputies.  Blocks, and may run in any thread."""
     home.lock.effect()  # or crash recovery would thaw them
 
     def fault(step: str) -> None:

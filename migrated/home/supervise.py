@@ -154,7 +154,7 @@ class Supervisor:
 
     @property
     def _is_recoverable(self) -> bool:
-        """If so, the loss of the guest is left to the PointKeeper."""
+        """Whether the job has a recovery point.  The PointKeeper then handles the loss of the guest."""
         return self._home.points.point is not None
 
     def _log_waiting(self) -> None:

@@ -186,7 +186,7 @@ class NodeQueries:
         return {node: facts for node, facts in zip(up, answers, strict=True) if facts is not None}
 
     async def shown(self, node: int) -> dict[str, int]:
-        """Facts of one node with the load in units of this node's yardstick."""
+        """A node's facts, with its load scaled for display."""
         facts = await self.facts(node)
         return asdict(facts) | {"load": shown_load(facts.load, self._settings().sspeed)}
 

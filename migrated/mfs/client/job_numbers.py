@@ -27,7 +27,9 @@ _UNKNOWN: Final = 0
 
 
 class JobNumbers:
-    """A table in shared memory.  The standing shim creates it before it forks the proxy.
+    """Which placed job a request belongs to, in shared memory.
+
+    The standing shim creates it before it forks the proxy.
 
     `mount_point`: where this node has /mfs, if anywhere.
     """

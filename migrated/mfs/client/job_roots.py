@@ -16,7 +16,10 @@ from migrated.probe.status import ProcessVanished, descendants
 
 
 class JobRoots:
-    """A table in shared memory.  The shim creates it before it forks the proxy.  A moved job has the number 0."""
+    """The PID of each job's root, shared with the proxy.  A moved job has the number 0.
+
+    The shim creates it before it forks the proxy.
+    """
 
     def __init__(self) -> None:
         self._pids = memoryview(mmap.mmap(-1, 8 * JOB_SLOTS)).cast("q")

@@ -278,7 +278,7 @@ class NodeTable:
                 node.parent, node.name = parent, name
 
     def held_at(self, slots: Collection[tuple[int, bytes]] | None) -> list[Inode]:
-        """The nodes that have a descriptor or a handle, and one of these names. None stands for all names."""
+        """The open nodes at these (parent, name) pairs, or with None all open nodes."""
         named = self._closed_names
         closed = named.values() if slots is None else filter(None, map(named.get, slots))
         return [node for node in closed if node.handles] + [

@@ -15,7 +15,7 @@ from migrated.mfs.server.undo.fence import UNKNOWN_JOB
 
 
 class FailedWrites:
-    """A table in shared memory.  Create it before forking the server, which is its only writer."""
+    """The jobs with failed writes, in shared memory.  Create it before forking the server, its only writer."""
 
     def __init__(self) -> None:
         words = memoryview(mmap.mmap(-1, 8 * (JOB_SLOTS + 2))).cast("q")

@@ -27,7 +27,9 @@ FENCED: Final = frozenset({Opcode.OPEN, Opcode.OPENDIR, Opcode.SETLK, Opcode.SET
 
 
 class FileFence:
-    """A table in shared memory.  Create it before forking the server.  Each word has one writer.
+    """The jobs that may change no more files, in shared memory.
+
+    Create it before forking the server.  Each word has one writer.
 
     A job is a positive number, and later jobs have higher numbers.
     """

@@ -42,7 +42,7 @@ class _Transfer:
 
     @property
     def may_begin(self) -> bool:
-        """False if the body has been given up, and may be recovered."""
+        """Whether a transfer may start: the link is open.  Otherwise the body is given up, and may be recovered."""
         return not self._session.link.is_closed
 
     def void_point(self) -> None:
