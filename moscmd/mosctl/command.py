@@ -30,6 +30,7 @@ class Invocation:
     as_json: bool
     with_origin: bool
     is_inexact: bool = False
+    are_same_people: bool = False
     accepts_accounts: bool = False
 
 
@@ -235,6 +236,11 @@ def parser() -> CommandParser:
         "--inexact", action="store_true", help="with recover: even if others have used what it has written"
     )
     arg_parser.add_argument(
+        "--same-people",
+        action="store_true",
+        help="with join: declare without asking that accounts with the same name and uid are one person on all nodes",
+    )
+    arg_parser.add_argument(
         "--accept-other-accounts",
         action="store_true",
         help="with join and accounts: accept without asking that accounts with one uid can control each other's jobs",
@@ -254,7 +260,7 @@ def _mosctl(arguments: Sequence[str]) -> int:
         usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
         raise MosixError("usage", f"Usage: {usage}", EXIT_USAGE)
     node = node_number(options.node) if options.node is not None else 0
-    switches = options.json, options.origin, options.inexact, options.accept_other_accounts
+    switches = options.json, options.origin, options.inexact, options.same_people, options.accept_other_accounts
     return subcommand.act(Invocation(words, node, *switches))
 
 
@@ -336,7 +342,9 @@ def _join(given: Invocation) -> int:
     from moscmd.mosctl.join import join
 
     _require_this_node(given)
-    return join(given.words, given.as_json, accepts_accounts=given.accepts_accounts)
+    return join(
+        given.words, given.as_json, are_same_people=given.are_same_people, accepts_accounts=given.accepts_accounts
+    )
 
 
 def _accounts(given: Invocation) -> int:

@@ -21,6 +21,7 @@ from moscmd.mosctl.firewall import PORT_CHECKS, firewall_advice
 from moscmd.mosctl.leave import require_consent, what_was_left
 from moscmd.mosctl.question import is_on_terminal
 from moscmd.mosctl.restarted_daemon import restarted_status
+from moscmd.mosctl.same_people import offer_same_people
 from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
 from omprotocol import cluster_key
 from omprotocol.control import request
@@ -53,11 +54,11 @@ def invite(validity: str, as_json: bool) -> int:
     return EXIT_OK
 
 
-def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> int:
+def join(words: list[str], as_json: bool, *, are_same_people: bool = False, accepts_accounts: bool = False) -> int:
     """Join this machine to a cluster. Raises MosixError.
 
     `words` is the token, the whole line printed by `invite`, or "-" to read either from standard input.
-    `accepts_accounts`: see `accounts.settle`.
+    `are_same_people`: see `offer_same_people`.  `accepts_accounts`: see `accounts.settle`.
     """
     line = sys.stdin.readline(1024) if words == ["-"] else " ".join(words)
     token = JoinToken.parse(line.strip().removeprefix("mosctl join").strip())
@@ -66,6 +67,11 @@ def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> 
     if words == ["-"] and sys.stderr.isatty() and not sys.stdin.isatty():
         with contextlib.suppress(OSError):  # without a controlling terminal, nobody is asked
             sys.stdin = open("/dev/tty")  # noqa: SIM115
+    print(
+        "In a cluster, root on each node can act as root on all.",
+        file=sys.stderr if as_json else sys.stdout,
+        flush=True,
+    )
     joined = _exchange_token(token, may_ask=is_on_terminal() and not as_json)
     if joined.get("left"):
         print(what_was_left(joined), file=sys.stderr if as_json else sys.stdout, flush=True)
@@ -87,6 +93,7 @@ def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> 
         facts = {name: status[name] for name in ("node", "address", "key_fingerprint")}
         facts |= settle(accepts=accepts_accounts, as_json=True) | {"refused_users": _refusals_by(joined["inviter"])}
         facts |= {"inviter": joined["inviter"], "changed": changed, "left": joined.get("left", []), "failed": failed}
+        facts["same_people"] = offer_same_people(is_wanted=are_same_people, as_json=True)
         print_json("join", facts)
         return EXIT_OK
     if seeded:
@@ -106,6 +113,7 @@ def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> 
         print("That holds in both directions: this node refuses the same uids from there, and needs the same remedy.")
     if request("admin.get")["settings"]["stopped"]:
         print("openMosix is stopped here, so it takes no part until you run 'mosctl start'.")
+    offer_same_people(is_wanted=are_same_people, as_json=False)
     return EXIT_OK
 
 

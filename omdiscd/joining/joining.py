@@ -29,6 +29,7 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.known_nodes import KnownNode
 from omdiscd.io.interfaces import present_interfaces
 from omdiscd.io.peer_server import PeerRegistry
+from omdiscd.joining.declaring import Declaring
 from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.known_machines import known_machines
 from omdiscd.joining.lending_switch import LendingSwitch
@@ -76,6 +77,7 @@ class Joining:
         self._settings = settings
         self._restart = restart
         self._shared_uids = SharedUids(node, restart.reread, restart.now)
+        self._declaring = Declaring(node, restart.reread, restart.now)
         self._lending_switch = LendingSwitch(node, restart.reread, restart.now)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -84,6 +86,7 @@ class Joining:
         verbs.add("cluster.leave", self._leave, "owner")
         verbs.add("cluster.seed", self._seed, "owner")
         self._shared_uids.register(verbs, peer_verbs)
+        self._declaring.register(verbs, peer_verbs)
         self._lending_switch.register(verbs)
 
     async def run(self) -> None:

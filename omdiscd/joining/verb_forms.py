@@ -28,6 +28,16 @@ class AccountsResult(TypedDict):
     unasked: Annotated[list[int], "the members that have not named their accounts"]
 
 
+class SamePeopleOnNode(TypedDict):
+    node: int
+    is_in_force: Annotated[bool, "false until its daemon has restarted"]
+    obstacle: Annotated[str, "why `declare` leaves it as it is; otherwise empty"]
+
+
+class SamePeopleResult(TypedDict):
+    nodes: list[SamePeopleOnNode]
+
+
 class KnownMachine(TypedDict):
     node: int
     address: str
@@ -122,6 +132,12 @@ FORMS = {
         "`accept` to `accept_other_accounts` on both nodes, whose daemons then restart.",
         AccountsResult,
         {"accept": VerbArgument(list[dict[str, int | str]], "entries of `shared`")},
+        is_for_root=True,
+    ),
+    "cluster.same_people": VerbForm(
+        "Says on which nodes `[accounts] same_people` is true.",
+        SamePeopleResult,
+        {"declare": VerbArgument(bool, "store that on each node whose file has no other value; its daemon restarts")},
         is_for_root=True,
     ),
     "cluster.seed": VerbForm(

@@ -33,7 +33,7 @@ def office(pair: Pair) -> Pair:
     if first.run("command -v mosctl").status:
         pair.each(lambda machine: install(machine, from_package=True, balancing=LENT if machine.number == 3 else {}))
         for machine in others:
-            joined = machine.run(first.root("mosctl invite"), typed="y\n", timeout=3 * PATIENCE_S).check()
+            joined = machine.run(first.root("mosctl invite"), typed="y\nn\n", timeout=3 * PATIENCE_S).check()
             print(joined)
             assert f"uid 1000 is {machine.owner} here and alice on node 1 (not accepted)" in joined
             assert "Accepted in both directions." in joined

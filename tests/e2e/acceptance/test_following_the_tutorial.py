@@ -76,7 +76,8 @@ def test_commands_print_what_the_tutorial_shows(lab, type_in):
     invitation = ""
     for block in blocks(DOCUMENT):
         for typed in block.lines:
-            output = type_in(block, INVITATION.sub(invitation, typed.command))
+            enter = "\n" * typed.command.startswith("mosctl join")  # for its question; the terminal has no echo
+            output = type_in(block, INVITATION.sub(invitation, typed.command) + enter).replace("[y/N] ", "[y/N]\n")
             if found := INVITATION.search(output):
                 invitation = found[0]
                 output = output.replace(invitation, INVITATION.search(DOCUMENT.read_text())[0])
