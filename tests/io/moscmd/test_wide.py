@@ -322,12 +322,14 @@ files = set()
 sys.settrace(lambda frame, *_: files.add(frame.f_code.co_filename))
 import multiprocessing
 multiprocessing.SimpleQueue().put(os.cpu_count())
+import colorsys
 print(*sorted(file for file in set(files) if "openmosix_" in os.path.basename(file)))
 """
 
 
 def test_a_tracer_sees_no_file_of_ours(wide):
-    assert " ".join(wide(f"python -c '{TRACED}'")) == "<frozen openmosix_queues> <frozen openmosix_wide>"
+    modules = "counts", "patching", "queues", "threads", "wide"
+    assert " ".join(wide(f"python -c '{TRACED}'")) == " ".join(f"<frozen openmosix_{name}>" for name in modules)
 
 
 @installing
@@ -366,7 +368,26 @@ def test_an_unknown_runtime_prints_nothing(wide):
     start = "python -S -c 'import os, sys; del {}; import sitecustomize; print(os.cpu_count())' 2>&1"
     assert wide(start.format("os.sched_getaffinity")) == [CPUS]
     assert wide(start.format("sys._xoptions")) == wide(start.format("sys._getframe")) == [os.cpu_count()]
-    ast.parse((TOOLS / "python/openmosix_wide.py").read_text(), feature_version=(3, 7))
+    for name in "wide", "patching", "counts", "threads", "libraries":
+        ast.parse((TOOLS / f"python/openmosix_{name}.py").read_text(), feature_version=(3, 7))
+
+
+UPGRADED_MEANWHILE = """
+import os, shutil, sys
+shutil.rmtree("python")
+shutil.copytree(sys.argv[1], "python")
+import multiprocessing.queues, multiprocessing.sharedctypes
+with multiprocessing.get_context("spawn").Pool() as pool:
+    print(pool._processes, pool.apply(os.cpu_count), *sorted(one for one in sys.modules if "openmosix_" in one))
+"""
+
+
+@pytest.mark.history
+def test_a_python_that_has_started_before_an_upgrade_finds_its_modules_afterwards(wide):
+    release = f"git -C {CHECKOUT} archive --prefix=python/ 15d2a9a9:moscmd/wide_tools/python | tar x"
+    job = f"PYTHONPATH=$PWD/python python -c '{UPGRADED_MEANWHILE}' {TOOLS}/python"
+    modules = [f"openmosix_{name}" for name in ("pools", "queues", "values", "wide")]
+    assert wide(f"{release}; {job}", OPENMOSIX_RUN_DIR="absent") == [CPUS, CPUS, *modules]
 
 
 def test_queues_are_adapted_only_in_known_releases(wide):
