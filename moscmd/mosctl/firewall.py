@@ -1,4 +1,4 @@
-"""The commands that open the ports of openMosix in the usual firewalls."""
+"""The commands that open the ports of openMosix, and IGMP, in the usual firewalls."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ def firewall_advice() -> list[str]:
     guests = dict.fromkeys((value["migration.first_port"], value["migration.last_port"]))
     tcp = f"{value['network.mfs_port']},{value['network.peer_port']},"
     ports = [f"{port}/udp" for port in udp.split(",")] + [f"{port}/tcp" for port in (tcp + "-".join(guests)).split(",")]
+    # A switch stops sending multicast to a machine that does not answer IGMP queries.  They need not come from a node.
+    rules = [*(f"--add-port={port}" for port in ports), "--add-protocol=igmp"]
     return [
         "If a firewall is the cause, run one of these lines as root on its machine:",
-        f"  ufw allow {udp}/udp && ufw allow {tcp}{':'.join(guests)}/tcp",
-        f"  firewall-cmd --permanent {' '.join(f'--add-port={port}' for port in ports)} && firewall-cmd --reload",
+        f"  ufw allow {udp}/udp && ufw allow {tcp}{':'.join(guests)}/tcp && ufw allow proto igmp to 224.0.0.0/4",
+        f"  firewall-cmd --permanent {' '.join(rules)} && firewall-cmd --reload",
     ]

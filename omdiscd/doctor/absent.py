@@ -73,7 +73,7 @@ def check_overheard(
     node, interface = min(overheard, key=lambda one: (one.node not in received, one.interface not in used, one))
     ports = (
         f"UDP {network.discovery_port} and {network.gossip_port} (also for the group {network.group}), "
-        f"TCP {network.peer_port}, {guest_ports[0]} to {guest_ports[-1]} and {network.mfs_port}"
+        f"IGMP, TCP {network.peer_port}, {guest_ports[0]} to {guest_ports[-1]} and {network.mfs_port}"
     )
     if node in received:
         why = (

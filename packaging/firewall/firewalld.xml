@@ -6,4 +6,5 @@
   <port protocol="udp" port="5428"/>
   <port protocol="tcp" port="723"/>
   <port protocol="tcp" port="4660-5427"/>
+  <protocol value="igmp"/>
 </service>

@@ -24,3 +24,7 @@ def test_both_profiles_have_the_default_ports():
     (profile := configparser.ConfigParser()).read(PROFILES / "ufw")
     lists = (part.split("/") for part in profile["openMosix"]["ports"].split("|"))
     assert set().union(*(expanded(name, one, ":") for ports, name in lists for one in ports.split(","))) == wanted
+
+
+def test_firewalld_lets_the_queries_of_a_switch_through():
+    assert [one.get("value") for one in ElementTree.parse(PROFILES / "firewalld.xml").iter("protocol")] == ["igmp"]

@@ -61,7 +61,7 @@ def test_a_closed_firewall_and_a_misspelt_interface(lab: Cluster) -> None:
     assert found == {
         "configuration": f"{CONFIG}, line 2: there is no interface 'eht1'; did you mean eth1?",
         "firewall": "datagrams of node 1 arrive on eth1, but this machine's firewall drops them; "
-        "open UDP 1334 and 5428 (also for the group 239.192.0.1), TCP 4660, 4661 to 5427 and 723",
+        "open UDP 1334 and 5428 (also for the group 239.192.0.1), IGMP, TCP 4660, 4661 to 5427 and 723",
     }
     assert f"omdiscd: {found['configuration']}" in node.log()
 

@@ -15,7 +15,7 @@ from tests.support.clusters import ask, configure, own_cluster
 from tests.support.shell_screen import Screen
 
 KEY = "/etc/openmosix/cluster.key"
-UFW = "ufw allow 1334,5428/udp && ufw allow 723,4660,4661:5427/tcp"
+UFW = "ufw allow 1334,5428/udp && ufw allow 723,4660,4661:5427/tcp && ufw allow proto igmp to 224.0.0.0/4"
 
 
 @pytest.fixture(scope="module")
@@ -87,6 +87,7 @@ def test_leaving_and_joining(office: Cluster) -> None:
     said = third.run(invitation(first)).stdout
     assert "cannot be reached here" in said
     assert UFW in said
+    assert "--add-port=4661-5427/tcp --add-protocol=igmp &&" in said
     assert "has left" not in said
     assert [key_of(third, suffix) for suffix in ("", ".old", ".old.2")] == [cluster_key, cluster_key, lone_key]
     assert data(first, "nproc", user="om")["hosts"] == [2]
