@@ -160,6 +160,7 @@ _ARCH_PRCTL: Final = ByArgument(
         (0x1011, 0x1021, 0x1022, 0x3001, 0x5005): ANYWHERE,  # get only: CPUID, XCOMP_SUPP, XCOMP_PERM, CET, SHSTK
         (0x1024, 0x4001, 0x4003): ANYWHERE,  # get only: XCOMP_GUEST_PERM, UNTAG_MASK, MAX_TAG_BITS
         (0x1023,): Recall(Cause.AMX),  # REQ_XCOMP_PERM
+        (0x5001,): Recall(Cause.SYSTEM_CALL, "enable a shadow stack"),  # SHSTK_ENABLE, which the loader calls
     },
     RECALL,
 )

@@ -10,7 +10,7 @@ from typing import Final
 
 from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, PORTABLE_BUILD, NotMoved
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
-from migrated.core.reasons.staying import Why
+from migrated.core.reasons.staying import NO_SHADOW_STACK, Why
 from migrated.core.recall import Cause
 from omdiscd.migration.recalls import SENT_HOME
 from omprotocol.no_remedy import LEAVE_SINGLY, NEXT_LEAVES, NOT_NEEDED, PASSING
@@ -65,6 +65,7 @@ _BY_CODE: Final[dict[str, str]] = {
 _INSPECTS: Final = "inspect processes"
 _BY_CALL: Final = {
     **dict.fromkeys(("lock a file", "use an OFD lock", "ask which process holds a lock"), _AFTER_THE_RUNS),
+    "enable a shadow stack": NO_SHADOW_STACK,
     _INSPECTS: "Turn that off. To see whether a process lives, kill -0 works on any node.",
 }
 """The shim protocol has one cause for most system calls, and tells them apart by these names."""

@@ -19,6 +19,7 @@ _CLOSE_SOCKET: Final = "It can move once it has closed that socket."
 _UNMAP: Final = "It can move once it has unmapped that file."
 _DETACH: Final = "Detach the debugger or tracer first."
 _CHILD_ENDED: Final = "It can move once process {member} has ended."
+NO_SHADOW_STACK: Final = "To do without that protection, start the job with GLIBC_TUNABLES=glibc.cpu.x86_shstk=off."
 _NO_IO_URING: Final = "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring."
 
 
@@ -130,7 +131,7 @@ class Why(Catalog):
     LINUX_AIO = "it uses Linux AIO", _START_THERE
     IO_URING_MAPPED = "it has an io_uring mapped", _NO_IO_URING
     SECRET_MEMORY = "it has secret memory (memfd_secret)", _START_THERE
-    SHADOW_STACK = "it has a shadow stack", _START_THERE
+    SHADOW_STACK = "it has a shadow stack", NO_SHADOW_STACK
     SEALED_MEMORY = "it has sealed memory (mseal)", _START_THERE
     LOCKED_ON_FAULT = "it has memory that is locked on fault", "It can move once it has unlocked that memory."
     PERSISTENT_MEMORY = "it has persistent memory mapped (MAP_SYNC)", _UNMAP

@@ -42,6 +42,7 @@ def test_every_recall_and_refusal_has_advice_whatever_its_words() -> None:
         (RecallOrder("words", 7, Cause.SYSTEM_CALL, "inspect processes with ps"), "Turn that off"),
         (RecallOrder("words", 7, Cause.MAPPING, "/a"), "Give each run its own copy"),
         (RecallOrder("words", 7, Cause.SYSTEM_CALL, "use a kernel keyring"), CHANGE_PROGRAM),
+        (RecallOrder("words", 7, Cause.SYSTEM_CALL, "enable a shadow stack"), "To do without that protection"),
         (RecallOrder(RanSlower.SLOWER_BY_LOCKS(node=2), 7), "Let it compute more"),
     ],
 )

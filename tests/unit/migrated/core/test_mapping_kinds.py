@@ -25,6 +25,10 @@ def test_flags(flags, key, reason):
     assert flag_reason(flags.split(), key) == reason
 
 
+def test_a_job_with_a_shadow_stack_is_told_how_to_start_without_one():
+    assert "GLIBC_TUNABLES=glibc.cpu.x86_shstk=off" in flag_reason(["rd", "ss"], 0).advice
+
+
 @pytest.mark.parametrize("name", ["[later]", "[anon_shmem:x]", "anon_inode:[perf_event]", "socket:[7]", "/dmabuf:x"])
 def test_an_unknown_name_is_refused(name):
     assert name_reason(name, is_mounted=False) == f"it has a mapping of an unknown kind, {name}"
