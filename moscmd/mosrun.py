@@ -18,6 +18,7 @@ from typing import Any
 from moscmd.command import CommandParser, run
 from moscmd.mosctl.request import problems_of_nodes
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, near_option, parse_wishes, with_action_first
+from moscmd.mpi_ranks import tcp_variables
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
@@ -36,17 +37,6 @@ ANSWER_S = scaled(10.0)
 FIRST_LINE_BYTES = 256
 BLOCK = 16
 UP = 2
-MPI_ENVIRONMENT = {
-    # Open MPI
-    "OMPI_MCA_btl": "self,tcp",
-    "OMPI_MCA_btl_tcp_if_include": "lo",
-    "PMIX_MCA_gds": "hash",
-    # MPICH
-    "MPIR_CVAR_NOLOCAL": "1",
-    "UCX_MEM_EVENTS": "no",  # or UCX rewrites the C library's code, which a host's hooks then do not recognise
-    "UCX_TLS": "tcp,self",
-}
-"""Makes the ranks of one machine talk by TCP.  With shared memory, their default, they cannot move separately."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -154,7 +144,7 @@ def _mosrun(arguments: Sequence[str]) -> int:
 
         save_own_program(options.program, options.checkpoint, options.every_s, as_json=options.as_json)
     if options.is_mpi:
-        os.environ.update(MPI_ENVIRONMENT | os.environ)
+        os.environ.update(tcp_variables(options.program, os.environ))
     if not options.has_io_uring:
         preload()
     if not options.has_recovery:

@@ -8,7 +8,6 @@ unless WIDE_VARIABLE is set.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import shutil
@@ -16,8 +15,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from moscmd.command_texts import texts_of
 from moscmd.mosctl.nproc import UsableProcessors, usable_processors
 from moscmd.mosctl.request import QUERY_S
+from moscmd.mpi_ranks import oversubscribing_variables
 from moscmd.no_io_uring import add_to_preloads, install_library
 from moscmd.placement_watch import warn
 from omprotocol.control import request
@@ -30,13 +31,7 @@ PRELOAD_VARIABLE: Final = "OPENMOSIX_WIDE_PRELOAD"
 TOOLS: Final = Path(__file__).absolute().with_name("wide_tools")
 _LIBUV_RUNTIMES: Final = ("node", "julia")
 _RUNTIME_BY_PATH: Final = re.compile(rf"/({'|'.join(_LIBUV_RUNTIMES)})(?![\w./-])")
-_SCRIPT_WORDS, _SCRIPT_BYTES = 16, 64 << 10
 _WRAPPED: Final = ("nproc", "ninja", "cmake", "meson", "cargo", "parallel", "snakemake", "mpirun", "mpiexec")
-_OVERSUBSCRIBE: Final = {
-    "OMPI_MCA_rmaps_base_oversubscribe": "1",  # Open MPI 4
-    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",  # Open MPI 5
-}
-"""Open MPI would refuse the result of `nproc`.  That must hold for an mpirun that no wrapper is run for, too."""
 _START_UP_FILES: Final = {
     "R": ("R_PROFILE", "R/Rprofile.site"),
     "octave": ("OCTAVE_SITE_INITFILE", "octave/octaverc"),
@@ -48,7 +43,7 @@ def widen(command: Sequence[str] = ()) -> None:
     usable = usable_processors()
     if usable.hosts:
         _announce_compilers()
-        os.environ.update(wide_variables(usable, os.environ))
+        os.environ.update(wide_variables(usable, os.environ, command))
         _avoid_io_uring(command)
     else:
         warn(f"--wide counts only this node: {usable.why_alone}.")
@@ -68,7 +63,7 @@ def _avoid_io_uring(command: Sequence[str]) -> None:
 
     If the command or its script names a runtime by a path, no wrapper is run, and so all its programs get the library.
     """
-    has_path = any(_RUNTIME_BY_PATH.search(text) for text in (*command, *map(_script_named, command[:_SCRIPT_WORDS])))
+    has_path = any(map(_RUNTIME_BY_PATH.search, texts_of(command)))
     if not has_path and not any(map(shutil.which, _LIBUV_RUNTIMES)):
         return
     try:
@@ -82,20 +77,12 @@ def _avoid_io_uring(command: Sequence[str]) -> None:
         add_to_preloads(library)
 
 
-def _script_named(word: str) -> str:
-    """The beginning of the text file or script that a word of the command names; empty if it names none."""
-    path = shutil.which(word) or word
-    with contextlib.suppress(OSError):  # the command reports that
-        if os.path.isfile(path) and os.path.getsize(path):  # reading a FIFO or a file of /proc could take its data
-            with open(path, "rb") as file:
-                return "" if b"\0" in (text := file.read(_SCRIPT_BYTES)) else os.fsdecode(text)
-    return ""
-
-
-def wide_variables(usable: UsableProcessors, environment: Mapping[str, str]) -> dict[str, str]:
+def wide_variables(
+    usable: UsableProcessors, environment: Mapping[str, str], command: Sequence[str] = ()
+) -> dict[str, str]:
     """The variables to set.  A tool that is missing gets no wrapper, or a build would take it to be installed."""
     path = environment.get("PATH", os.defpath)
-    variables = {name: environment.get(name, value) for name, value in _OVERSUBSCRIBE.items()} | {
+    variables = oversubscribing_variables(command, environment) | {
         WIDE_VARIABLE: f"{usable.build_jobs},{usable.cpus},{usable.home_cpus}",
         "PATH": _led_by(
             [TOOLS / tool for tool in (*_WRAPPED, *_LIBUV_RUNTIMES) if shutil.which(tool, path=path)], path

@@ -28,6 +28,7 @@ install_optional "the tests" "
 /usr/bin/jupyter-nbconvert=jupyter-nbconvert
 /usr/share/jupyter/kernels/python3=python3-ipykernel
 /usr/bin/ninja=ninja-build
+/usr/bin/mpirun.openmpi=openmpi-bin
 /usr/bin/groff=groff-base
 /usr/bin/fuser:/bin/fuser=psmisc
 "

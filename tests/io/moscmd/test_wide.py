@@ -12,10 +12,11 @@ import zipfile
 import pytest
 
 from moscmd.mosctl.nproc import UsableProcessors
-from moscmd.mosrun import MPI_ENVIRONMENT
+from moscmd.mpi_ranks import BY_TCP, OVERSUBSCRIBE
 from moscmd.no_io_uring import install_library
-from moscmd.wide import _OVERSUBSCRIBE, PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
+from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
 from tests.real.__main__ import install
+from tests.support.capabilities import require
 from tests.support.paths import CHECKOUT
 
 HOME = len(os.sched_getaffinity(0))
@@ -82,8 +83,7 @@ def test_openmp_counts_its_node(wide, tmp_path):
     [
         ("cargo; CARGO_BUILD_JOBS=4 cargo", "$CARGO_BUILD_JOBS", [JOBS, 4]),
         ("mkdir .cargo; echo 'build.jobs = 5' >.cargo/config.toml; cargo", "${CARGO_BUILD_JOBS-unset}", ["unset"]),
-        ("cargo; NEXTEST_TEST_THREADS=4 cargo", "$NEXTEST_TEST_THREADS", [CPUS, 4]),
-        ("mkdir .config; echo 'test-threads = 5' >.config/nextest.toml; cargo", "${NEXTEST_TEST_THREADS-no}", ["no"]),
+        ("cargo nextest run", "${NEXTEST_TEST_THREADS-unset}", ["unset"]),  # it changes what "num-cpus" waits for
         ("parallel", '$(echo "$PARALLEL_CPUINFO" | grep -c ^processor)', [CPUS]),
         ("snakemake all -c all", "$@", ["--max-threads", HOME, "all", "-c", CPUS]),
         ("snakemake -c 1; snakemake -call --profile p", "$@", ["-c", 1, "-call", "--profile", "p"]),
@@ -96,20 +96,62 @@ def test_what_a_wrapper_passes_to_its_tool(wide, tmp_path, command, shown, expec
     assert wide(command, PATH=f"{tmp_path}:/usr/bin:/bin") == expected
 
 
+def build_rank(tmp_path, name, call="MPI_Barrier", library="libmpi.so"):
+    """A program that names the call, linked with a stand-in for MPI."""
+    (tmp_path / "mpi.c").write_text("void MPI_Barrier() {} void MPI_Win_create() {} void MPI_Comm_split_type() {}")
+    (tmp_path / "user.c").write_text("void MPI_Win_create(); void solve() { MPI_Win_create(); }")
+    (tmp_path / "rank.c").write_text(f"void {call}(); int main() {{ {call}(); }}")
+    libraries = "gcc -shared -o $PWD/libmpi.so mpi.c && gcc -shared -fpic -o user.so user.c $PWD/libmpi.so"
+    subprocess.run(f"{libraries} && gcc -o {name} rank.c $PWD/{library}", shell=True, cwd=tmp_path, check=True)
+
+
+@pytest.fixture
+def uses_tcp(wide, tmp_path):
+    """For each mpirun or mpiexec of a script, whether it gets the variables for TCP.  ./a is a plain MPI program."""
+    require("gcc")
+    build_rank(tmp_path, "a")
+    for tool in "mpirun", "mpiexec":
+        write_script(tmp_path / "bin" / tool, f"echo {'+'.join(f'${name}' for name in BY_TCP)}")
+
+    def run(script, **variables):
+        return [one == "+".join(BY_TCP.values()) for one in wide(script, PATH=f"{tmp_path}/bin:/bin", **variables)]
+
+    return run
+
+
 @pytest.mark.parametrize("tool", ["mpirun", "mpiexec"])
-def test_only_ranks_that_outgrow_home_use_tcp(wide, tmp_path, tool):
-    write_script(tmp_path / tool, f"printenv {' '.join(MPI_ENVIRONMENT)} || echo plain")
-    path, by_tcp = f"{tmp_path}:/usr/bin:/bin", wide(f"echo {' '.join(MPI_ENVIRONMENT.values())}")
-    assert wide(f"{tool} -n $(nproc) a -f input; {tool} -np {HOME} a : -np 1 b", PATH=path) == 2 * by_tcp
-    assert wide(f"{tool} -n {HOME} a; {tool} a; {tool} -n {JOBS} --hostfile f a", PATH=path) == 3 * ["plain"]
-    assert wide(f"{tool} -n {JOBS} a", PATH=path, UCX_TLS="own") == [*by_tcp[:-1], "own"]
+def test_only_ranks_that_outgrow_home_use_tcp(uses_tcp, tool):
+    assert uses_tcp(f"{tool} -n $(nproc) ./a -f input; {tool} -np {HOME} a : -np 1 a") == 2 * [True]
+    assert uses_tcp(f"{tool} -n {HOME} ./a; {tool} ./a; {tool} -n {JOBS} --hostfile f ./a") == 3 * [False]
 
 
-@pytest.mark.slow
-@pytest.mark.needs("mpirun")
-def test_open_mpi_starts_as_many_ranks_as_nproc_prints(wide):
-    as_root = {"OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1"}
-    assert wide("/usr/bin/mpirun -n $(nproc) echo rank", **as_root) == JOBS * ["rank"]
+def test_a_program_that_could_notice_tcp_does_not_get_it(uses_tcp, tmp_path):
+    build_rank(tmp_path, "window", "MPI_Win_create")
+    build_rank(tmp_path, "split", "MPI_Comm_split_type")
+    build_rank(tmp_path, "indirect", "solve", "user.so")
+    programs = "./window", "./split", "./indirect", "sh job", "./a : -n 1 ./window", "absent"
+    assert uses_tcp("; ".join(f"mpirun -n {JOBS} {one}" for one in programs)) == len(programs) * [False]
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_a_choice"),
+    [
+        ("btl_tcp_if_exclude lo,docker0", True),
+        ("btl self,vader", True),
+        ("btl ^openib,tcp", True),
+        ("pml ucx", True),
+        ("btl ^openib", False),
+        ("mpi_yield_when_idle 1", False),
+    ],
+)
+def test_a_users_transport_is_kept_wherever_it_is_set(uses_tcp, tmp_path, setting, is_a_choice):
+    name, value = setting.split()
+    (tmp_path / "own.conf").write_text(f"# btl = sm\n{name} = {value}\n")
+    job = f"-n {JOBS} ./a"
+    script = f"""mpirun --mca {setting} {job}; OMPI_MCA_{name}={value} mpirun {job}; mpirun -tune own.conf {job}
+        OMPI_MCA_mca_base_param_files=absent,own.conf mpirun {job}
+        mkdir .openmpi; cp own.conf .openmpi/mca-params.conf; mpirun {job}"""
+    assert uses_tcp(script) == 5 * [not is_a_choice]
 
 
 @pytest.mark.parametrize("tool", [one.name for one in sorted(TOOLS.iterdir()) if (one / one.name).exists()])
@@ -164,9 +206,9 @@ def test_the_preloaded_library_leaves_other_calls_to_the_c_library_whose_hooks_a
 def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
     (tmp_path / "nproc").symlink_to(shutil.which("nproc"))
     once = wide_variables(USABLE, {"PATH": str(tmp_path), "PYTHONPATH": "mine"})
-    assert once.keys() == {WIDE_VARIABLE, "PATH", "PYTHONPATH", *_OVERSUBSCRIBE}
+    assert once.keys() == {WIDE_VARIABLE, "PATH", "PYTHONPATH", *OVERSUBSCRIBE}
     assert (once["PATH"], once["PYTHONPATH"]) == (f"{TOOLS}/nproc:{tmp_path}", f"{TOOLS}/python:mine")
-    assert wide_variables(USABLE, once) == once
+    assert once | wide_variables(USABLE, once) == once
 
 
 @pytest.mark.needs("ninja")
