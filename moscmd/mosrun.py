@@ -152,7 +152,10 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if options.may_be_inexact:
         os.environ[INEXACT_RECOVERY_VARIABLE] = "1"
     if options.is_portable and " avx2" in Path("/proc/cpuinfo").read_text():
+        from moscmd.portable_java import wrap_java
+
         os.environ.update(portable_variables(os.environ))
+        wrap_java(options.program)
     if options.lock or options.is_wide:
         os.environ.pop(WIDE_VARIABLE, None)  # the count of an enclosing --wide does not hold for this program
     try:

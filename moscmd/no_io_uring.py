@@ -10,13 +10,12 @@ contains libuv, because another program may depend on io_uring.
 
 from __future__ import annotations
 
-import errno
 import os
-import pwd
 from pathlib import Path
 
 from moscmd.mosrun_options import EXIT_OWN_FAULT
 from moscmd.no_io_uring_program import LIBRARY, SOURCE_SHA256
+from moscmd.user_cache import own_cache
 from omprotocol.atomic_file import replace_file
 from omprotocol.errors import MosixError
 
@@ -44,29 +43,12 @@ def add_to_preloads(path: Path) -> None:
         os.environ["LD_PRELOAD"] = f"{others} {path}".lstrip()  # last: a sanitizer's runtime insists on being first
 
 
-def _cache_directory() -> Path:
-    if os.path.isabs(chosen := os.environ.get("XDG_CACHE_HOME", "")):
-        return Path(chosen)
-    try:
-        return Path(pwd.getpwuid(os.geteuid()).pw_dir, ".cache")  # not $HOME, which sudo may leave as another user's
-    except KeyError:
-        raise OSError(errno.ENOENT, "you have no account here", "your home directory") from None
-
-
 def install_library() -> Path:
     """Write the library to the user's cache unless it is there.  Raises OSError, also if the loader could not use it.
 
     Each version has its own name, because running jobs and checkpoints need the file that they have mapped.
     """
-    directory = _cache_directory() / "openmosix"
-    path = directory / f"no-io-uring-{SOURCE_SHA256[:8]}.so"
-    if set(" :$") & set(str(path)):
-        raise OSError(errno.EINVAL, "LD_PRELOAD allows no space, colon or dollar sign in a path", str(directory))
-    directory.mkdir(0o755, parents=True, exist_ok=True)
-    if directory.stat().st_uid != os.geteuid():
-        raise OSError(errno.EPERM, "it belongs to another user", str(directory))
-    if os.statvfs(directory).f_flag & os.ST_NOEXEC:
-        raise OSError(errno.EPERM, "it is mounted noexec", str(directory))
+    path = own_cache() / f"no-io-uring-{SOURCE_SHA256[:8]}.so"
     if not path.exists() or path.read_bytes() != library():
         replace_file(path, library())
     return path

@@ -15,5 +15,6 @@ def test_other_tunables_are_kept_and_nothing_is_added_twice():
 def test_the_users_own_switches_win():
     variables = portable_variables({"OPENBLAS_CORETYPE": "Zen", "GODEBUG": "gctrace=1"})
     assert "OPENBLAS_CORETYPE" not in variables
+    assert variables["SIMDUTF_FORCE_IMPLEMENTATION"] == variables["SIMDJSON_FORCE_IMPLEMENTATION"] == "haswell"
     assert variables["GODEBUG"].endswith("=off,gctrace=1")
     assert is_portable(f"{name}={value}".encode() for name, value in variables.items())
