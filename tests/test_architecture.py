@@ -144,7 +144,8 @@ def test_no_module_imports_itself_through_others() -> None:
 
 def test_every_module_can_be_imported() -> None:
     names = [module_name(path) for path in module_files() if path.stem != "__main__"]
-    subprocess.run([sys.executable, "-c", f"import {', '.join(names)}"], cwd=ROOT, timeout=100, check=True)
+    start_up = "import sys; sys.path.append('moscmd/wide_tools/python')"  # these import each other by top-level names
+    subprocess.run([sys.executable, "-c", f"{start_up}; import {', '.join(names)}"], cwd=ROOT, timeout=100, check=True)
 
 
 def type_definitions(source: str) -> dict[str, str]:
