@@ -34,7 +34,7 @@ _STARTING_PROCESSES = {"Pool", "ProcessPoolExecutor", "fork"}
 _SIZING_THREADS = ("threads", "threadpool", "dummy")  # multiprocessing.dummy.Pool has threads
 
 
-class Counts:
+class ProcessorCounts:
     """The processors of the cluster and of home.  `was_asked`: the user's code has got the cluster's count."""
 
     cluster = home = 0
@@ -54,7 +54,7 @@ def adapt_psutil(psutil: ModuleType) -> None:
     def cpu_count(of_node: Callable[..., int | None], *arguments: Any, **options: Any) -> int | None:
         count = of_node(*arguments, **options)
         if count and _may_start_processes(sys._getframe(1).f_back):
-            return max(1, Counts.cluster * count // (of_node() or count))
+            return max(1, ProcessorCounts.cluster * count // (of_node() or count))
         return count
 
     wrap(psutil, "cpu_count", cpu_count)
@@ -67,7 +67,7 @@ def can_leave() -> bool:
             is_in_sandbox = users.readline().split()[2:] in ([], [b"1"])
     except OSError:  # a kernel without user namespaces, or a sandbox without /proc
         is_in_sandbox = not os.path.isdir("/proc/self")
-    return not is_in_sandbox and _allowed_processors() >= Counts.home
+    return not is_in_sandbox and _allowed_processors() >= ProcessorCounts.home
 
 
 def _allowed_processors() -> int:
@@ -80,7 +80,7 @@ def _allowed_processors() -> int:
 
 def _count_by_caller(of_node: Callable[..., int | None], *arguments: Any, **options: Any) -> int | None:
     count = of_node(*arguments, **options)
-    return Counts.cluster if _may_start_processes(sys._getframe(1).f_back) else count
+    return ProcessorCounts.cluster if _may_start_processes(sys._getframe(1).f_back) else count
 
 
 def _may_start_processes(caller: FrameType | None) -> bool:
@@ -97,7 +97,7 @@ def _may_start_processes(caller: FrameType | None) -> bool:
     is_library = "-packages/" in file or file.startswith((_STANDARD_LIBRARY, "<frozen "))
     if is_library and not _names_only_processes(caller):
         return False
-    Counts.was_asked = True
+    ProcessorCounts.was_asked = True
     return True
 
 
@@ -120,7 +120,7 @@ def _explain_missing_processor(set_affinity: Callable[..., None], *arguments: An
     try:
         set_affinity(*arguments)
     except OSError as error:
-        if error.errno == EINVAL and Counts.was_asked:
+        if error.errno == EINVAL and ProcessorCounts.was_asked:
             hint = "under mosrun --wide, os.cpu_count() counts the cluster; os.sched_getaffinity(0) lists this node"
             error.strerror = f"{error.strerror} ({hint})"
         raise

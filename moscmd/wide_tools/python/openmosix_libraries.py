@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from openmosix_counts import Counts
+from openmosix_counts import ProcessorCounts
 from openmosix_patching import attempt, wrap
 
 TYPE_CHECKING = False
@@ -21,7 +21,7 @@ def adapt(module: ModuleType) -> None:
 
 
 def _widening(counter: str) -> Callable[[ModuleType], None]:
-    return lambda module: wrap(module, counter, lambda *_arguments, **_options: Counts.cluster)
+    return lambda module: wrap(module, counter, lambda *_arguments, **_options: ProcessorCounts.cluster)
 
 
 def _adapt_joblib(module: ModuleType) -> None:
@@ -29,7 +29,7 @@ def _adapt_joblib(module: ModuleType) -> None:
 
     def effective_n_jobs(of_node: Callable[..., int], backend: object, n_jobs: int | None) -> int:
         if n_jobs is not None and n_jobs < 0:
-            cpus = min(Counts.cluster, int(os.environ.get("LOKY_MAX_CPU_COUNT", Counts.cluster)))
+            cpus = min(ProcessorCounts.cluster, int(os.environ.get("LOKY_MAX_CPU_COUNT", ProcessorCounts.cluster)))
             n_jobs = max(1, cpus + 1 + n_jobs)
         return of_node(backend, n_jobs)
 
@@ -45,7 +45,7 @@ def _adapt_local_cluster(module: ModuleType) -> None:
         if is_default and options.get("processes") in (None, True):
             threads = options.get("threads_per_worker") or module.nprocesses_nthreads()[1]
             options.setdefault("memory_limit", 1 / max(1, module.CPU_COUNT // threads))  # a part of home's memory
-            options.update(n_workers=max(1, Counts.cluster // threads), threads_per_worker=threads)
+            options.update(n_workers=max(1, ProcessorCounts.cluster // threads), threads_per_worker=threads)
         original(cluster, *arguments, **options)
 
     if hasattr(module, "nprocesses_nthreads") and hasattr(module, "CPU_COUNT"):
@@ -77,7 +77,7 @@ def _adapt_mypy(main: ModuleType) -> None:
     of_node = main.parse_num_workers
 
     def parse_num_workers(value: str | int) -> Any:
-        return min(most, Counts.cluster) if str(value).strip() == "auto" else of_node(value)
+        return min(most, ProcessorCounts.cluster) if str(value).strip() == "auto" else of_node(value)
 
     vars(main)["parse_num_workers"] = parse_num_workers
     config.ini_config_types["num_workers"] = config.toml_config_types["num_workers"] = parse_num_workers
@@ -86,7 +86,7 @@ def _adapt_mypy(main: ModuleType) -> None:
 
 
 _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
-    "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", Counts.cluster),
+    "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", ProcessorCounts.cluster),
     "distributed.deploy.local": _adapt_local_cluster,
     "django.test.runner": _adapt_django,
     "joblib._parallel_backends": _adapt_joblib,

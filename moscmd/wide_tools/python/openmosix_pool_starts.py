@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from openmosix_counts import Counts
+from openmosix_counts import ProcessorCounts
 from openmosix_patching import attempt, load, wrap
 
 TYPE_CHECKING = False
@@ -31,7 +31,7 @@ def _announce_before(pool_class: type, starter: str, count: Callable[..., int]) 
 
     def announce(*arguments: Any) -> None:
         workers = count(*arguments)
-        if min(workers, Counts.cluster) >= Counts.home + _WORKERS_PER_HOST_MIN:
+        if min(workers, ProcessorCounts.cluster) >= ProcessorCounts.home + _WORKERS_PER_HOST_MIN:
             load("openmosix_pools").announce(workers)
 
     def start(original: Callable[..., Any], *arguments: Any, **options: Any) -> Any:

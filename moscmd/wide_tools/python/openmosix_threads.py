@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from openmosix_counts import Counts
+from openmosix_counts import ProcessorCounts
 from openmosix_patching import without_file, wrap
 
 TYPE_CHECKING = False
@@ -33,8 +33,8 @@ def limit_variables() -> None:
 
 def _within_node(threads: Any) -> Any:
     """Limit a number of threads that may stem from the cluster's count.  A worker gets that count from its parent."""
-    if isinstance(threads, int) and (Counts.was_asked or threads == Counts.cluster):
-        return min(threads, Counts.home)
+    if isinstance(threads, int) and (ProcessorCounts.was_asked or threads == ProcessorCounts.cluster):
+        return min(threads, ProcessorCounts.home)
     return threads
 
 

@@ -14,7 +14,7 @@ import os
 import sys
 
 import openmosix_threads as threads
-from openmosix_counts import Counts, adapt_os, adapt_psutil, can_leave
+from openmosix_counts import ProcessorCounts, adapt_os, adapt_psutil, can_leave
 from openmosix_patching import attempt, has_known_internals, load, without_file
 
 TYPE_CHECKING = False
@@ -46,7 +46,7 @@ def _hide_from_coverage() -> None:
 
 
 def _count_cluster(counts: str) -> None:
-    _, Counts.cluster, Counts.home = map(int, counts.split(","))
+    _, ProcessorCounts.cluster, ProcessorCounts.home = map(int, counts.split(","))
     if os.environ.get("PYTHON_CPU_COUNT") or "cpu_count" in sys._xoptions or not can_leave():
         return
     adapt_os()
@@ -119,6 +119,6 @@ class _ImportHook:
 
     def _set_variables(self, module: str) -> None:
         if module in _WORKER_VARIABLES:
-            os.environ.setdefault(_WORKER_VARIABLES[module], str(Counts.cluster))
-        if "." not in module and Counts.was_asked:
+            os.environ.setdefault(_WORKER_VARIABLES[module], str(ProcessorCounts.cluster))
+        if "." not in module and ProcessorCounts.was_asked:
             threads.limit_variables()
