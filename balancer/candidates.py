@@ -67,6 +67,8 @@ def pair_reason(
         return _NOT_ALLOWED
     if peer.node in process.avoided:
         return _LACKS_INSTRUCTION
+    if peer.node in process.stalled_on and peer.node != process.home:
+        return Unfit.NODE_STALLED()
     if peer.incompatible and peer.node != process.home and peer.node not in process.also_allowed:
         return Unfit.NODE_INCOMPATIBLE(incompatible=peer.incompatible)
     if not emergency and process.asked_cpus > math.ceil(peer.cpus):

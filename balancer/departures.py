@@ -149,6 +149,8 @@ class Departures:
                 )
             self._due_releases += [(now + LANDED_S, command) for command in release]
             return []
+        if event.has_stalled and out is not None and out.program:
+            self._core.history.stalled(out.program, event.node, now)
         self._backoff_until = now + self._core.settings.rest_after_refusal_s
         return list(release)
 

@@ -192,7 +192,8 @@ class MoveEnded(msgspec.Struct, frozen=True, gc=False):
     """A move started by `StartMove` has ended.
 
     `frozen_s`: how long the process stood still. `transfer_s`: how long its memory was copied before that, while it
-    ran. `cpu_s`: the CPU time that the move took on this node, if that was measured.
+    ran. `cpu_s`: the CPU time that the move took on this node, if that was measured.  `has_stalled`: it has failed for
+    lack of progress.
     """
 
     pid: int
@@ -203,6 +204,7 @@ class MoveEnded(msgspec.Struct, frozen=True, gc=False):
     reason: str = ""
     transfer_s: float = 0.0
     cpu_s: float | None = None
+    has_stalled: bool = False
 
 
 class HoldEnded(msgspec.Struct, frozen=True, gc=False):

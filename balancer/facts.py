@@ -97,6 +97,7 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     is_wide: bool = False
     descendants: tuple[int, ...] = ()  # they move with it, and are included in these facts
     pool_workers: int = 1  # see ProcessSample
+    stalled_on: frozenset[int] = frozenset()  # the nodes to which a move of its program has stalled lately
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

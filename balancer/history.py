@@ -26,6 +26,7 @@ LONG_S = 2.0  # a program that has never ended sooner is expected to run long in
 LEFT_LATE_S = 0.3  # a run that left sooner says nothing about the length of its command
 LOSS_KEEP = 0.75  # weight of the old estimate after each run
 MEASURED_LOSS_S = 600.0  # for how long a loss measured away counts
+STALLED_S = 600.0  # for how long a program is not sent to a node to which its move has stalled
 
 
 class PastRun(NamedTuple):
@@ -49,13 +50,14 @@ class Forecast(NamedTuple):
 
 
 class _Program:
-    __slots__ = ("estimated_loss", "measured_loss", "measured_until", "runs")
+    __slots__ = ("estimated_loss", "measured_loss", "measured_until", "runs", "stalled_until")
 
     def __init__(self) -> None:
         self.runs: deque[PastRun] = deque(maxlen=RUNS_KEPT)
         self.estimated_loss = 0.0
         self.measured_loss = 0.0
         self.measured_until = 0.0
+        self.stalled_until: dict[int, float] = {}
 
 
 def median_remaining_s(runs: Iterable[PastRun], cpu_s: float) -> float:
@@ -94,6 +96,15 @@ class History:
         """Record the loss that a process of this program really had away."""
         known = self._entry(program)
         known.measured_loss, known.measured_until = loss, now + MEASURED_LOSS_S
+
+    def stalled(self, program: str, node: int, now: float) -> None:
+        """Record that a move of this program to `node` was given up for lack of progress."""
+        self._entry(program).stalled_until[node] = now + STALLED_S
+
+    def stalled_on(self, program: str, now: float) -> frozenset[int]:
+        """The nodes to which a move of this program has stalled lately."""
+        until = known.stalled_until if (known := self._programs.get(program)) is not None else {}
+        return frozenset([node for node in until if now < until[node]])
 
     def forecast(self, program: str, group: int, cpu_s: float, now: float, arguments: int = 0) -> Forecast | None:
         """What to expect of a process that has used `cpu_s`; None if no run has ended and no loss was measured."""

@@ -104,6 +104,7 @@ class Unfit(Catalog):
     NODE_JUST_LEFT = "the process was there a moment ago", PASSING
     NODE_CLOSED = "{why}", "Wait until that node takes guests again. mosctl nodes shows its state."
     NODE_INCOMPATIBLE = "{incompatible}", DOCTOR
+    NODE_STALLED = "a move of this program to it has made no progress lately", DOCTOR
     NODE_DISTRUSTED = "distrusted: {why}", DOCTOR
     NODE_NOT_HEARD = "last heard of {age_s} s ago", DOCTOR
 

@@ -74,6 +74,8 @@ class Runs:
         sample = tracked.sample
         if sample is None or not sample.program:
             return process
+        if stalled_on := self._core.history.stalled_on(sample.program, now):
+            process = msgspec.structs.replace(process, stalled_on=stalled_on)
         forecast = self._forecast(sample, self._cpu_s(tracked, now), now)
         # The queue of a worker that moves with its parent is inside the subtree.
         queue_loss = 0.0 if sample.root else _queue_loss(sample.recent_tasks, self._core.settings.cpus)

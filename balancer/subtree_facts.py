@@ -40,6 +40,7 @@ def combined(members: Sequence[ProcessFacts], pipes: Sequence[tuple[int, int]]) 
         program_loss=sum(one.program_loss * of_calls[one.pid] * one.demand for one in members) / max(demand, 0.01),
         allowed=frozenset.intersection(*allowed) if allowed else None,
         avoided=frozenset.union(*(one.avoided for one in members)),
+        stalled_on=frozenset.union(*(one.stalled_on for one in members)),
         also_allowed=frozenset.intersection(*(one.also_allowed for one in members)),
         held=any(one.held for one in members),
         may_hold=all(one.may_hold for one in members),

@@ -146,7 +146,7 @@ class Orders:
             log.debug("lease.release_failed", extra={"node": node, "why": error.message})
 
     async def _move(self, command: StartMove) -> None:
-        pid, reason = command.pid, ""
+        pid, reason, code = command.pid, "", ""
         report: dict[str, Any] = {}
         hints = msgspec.structs.replace(
             self._advice.hints(pid), ask_id=command.ask_id, left=command.left, is_urgent=command.is_urgent
@@ -182,6 +182,7 @@ class Orders:
                 reason=reason,
                 transfer_s=float(report.get("transfer_ms", 0)) / 1e3,
                 cpu_s=None if reason or is_guest else await self.shim_time.cpu_s(pid),
+                has_stalled=code in ("timeout", "pages-lost"),
             )
         )
 

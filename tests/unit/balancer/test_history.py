@@ -25,7 +25,7 @@ from balancer.events import (
     VectorReceived,
 )
 from balancer.facts import MoveTo, Stay
-from balancer.history import MAX_PROGRAMS, MEASURED_LOSS_S, History, PastRun, median_remaining_s
+from balancer.history import MAX_PROGRAMS, MEASURED_LOSS_S, STALLED_S, History, PastRun, median_remaining_s
 from balancer.leases import MAX_PENDING, LeaseAsk
 from balancer.migration_cost import MoveCost, learn
 from balancer.node import BalancerCore
@@ -348,3 +348,21 @@ def test_the_calls_of_much_shorter_runs_do_not_count(past_s: float, used_s: floa
     assert history.forecast("job", 2, used_s, 0.0).loss == loss
     history.measured("job", 5.0, 0.0)
     assert history.forecast("job", 2, used_s, 0.0).loss == 5.0
+
+
+@pytest.mark.parametrize(
+    ("program", "after_s", "is_tried"), [("job", 60.0, False), ("other", 60.0, True), ("job", STALLED_S, True)]
+)
+def test_a_program_avoids_the_node_to_which_its_move_has_stalled(program: str, after_s: float, is_tried: bool) -> None:
+    made = core(members=(2,))
+    tick(made, jobs(2, 8.0), 8.0)
+    (ask,) = tick(made, jobs(2, 10.0), 10.0)
+    assert isinstance(ask, AskLease)
+    (move,) = made.handle(LeaseAnswered(ask.ask.ask_id, 2, True, 0.0), 10.0)
+    assert isinstance(move, StartMove)
+    made.handle(MoveEnded(move.pid, 2, False, reason="no progress", has_stalled=True), 10.0)
+    commands = []
+    for now in (18.0 + after_s, 20.0 + after_s):
+        others = tuple(msgspec.structs.replace(one, program=program) for one in jobs(2, now, first=20))
+        commands += tick(made, others, now)
+    assert any(isinstance(one, AskLease) for one in commands) == is_tried
