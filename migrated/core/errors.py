@@ -23,6 +23,14 @@ class FreezeFailed(MosixError):
         super().__init__("freeze-failed", f"Process {pid} could not be frozen ({why}); it runs on.", EXIT_TIMEOUT)
 
 
+class MoveStalled(MosixError):
+    """A move has stopped making progress, and was given up.  `way`: "to node 2"; `place`: "at home"."""
+
+    def __init__(self, pid: int, way: str, why: TimeoutError, place: str) -> None:
+        text = f"The move of process {pid} {way} took too long ({str(why) or 'no answer'}); it goes on {place}."
+        super().__init__("timeout", text, EXIT_TIMEOUT)
+
+
 class DeputyCreationFailed(MosixError):
     """The process could not be turned into a deputy; it keeps running at home with all of its memory."""
 

@@ -6,6 +6,9 @@ import asyncio
 import contextlib
 import functools
 import json
+import logging
+import os
+import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -18,13 +21,17 @@ from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcom
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.guest.main import NEVER_RAN, RAN
 from migrated.home.outcome_query import CopyOutcome
-from migrated.jail.guest_records import GuestRecord, GuestSpec, known_guests, read_guests
+from migrated.jail.guest_records import GuestRecord, GuestSpec, known_guests, read_guest, read_guests
+from migrated.linux.records import UnreadableRecord
 from migrated.linux.spawn import Shims
+from migrated.probe.progress import STALL_S
+from migrated.probe.status import state_of
 from migrated.wire.fault_points import fault_point
 from migrated.wire.placed_records import STANDING
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 GUEST_PORTS = (4661, 5427)
 """The range of TCP ports for guests, three per guest.  It lies between openMosix's ports 4660 and 5428."""
 MAX_GUESTS = 250
@@ -99,6 +106,8 @@ class Hosting:
         directory = paths.run_dir / "guests" / spec.migration_id
         await fault_point(paths.run_dir, "guest-offered")
         line = await self._shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
+        if self._background is not None:
+            self._background.create_task(_end_if_stopped(directory), name=f"arrival of {directory.name}")
         ports: dict[str, Any] = json.loads(line)
         return ports | {"protocol": spec.protocol}
 
@@ -133,3 +142,19 @@ class Hosting:
         await asyncio.to_thread(sweep_guests, run_dir, present)
         await asyncio.sleep(_STARTING_S)
         await asyncio.to_thread(sweep_guests, run_dir, present, unborn=True)
+
+
+async def _end_if_stopped(directory: Path) -> None:
+    """Kill a shim that stays stopped before its guest has run.  Home has given it up, and it cannot clean up."""
+    stopped_s = 0.0
+    while True:
+        await asyncio.sleep(look_s := STALL_S / 4)
+        try:
+            if (directory / "ran").exists() or (guest := read_guest(directory)) is None:
+                return
+            stopped_s = stopped_s + look_s if state_of(guest.shim_pid) in "Tt" else 0.0
+            if stopped_s > STALL_S:
+                _log.warning("guest.shim_stuck", extra={"migration": directory.name})
+                os.kill(guest.shim_pid, signal.SIGKILL)
+        except (UnreadableRecord, ProcessLookupError):
+            return

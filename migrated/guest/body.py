@@ -24,6 +24,10 @@ class BodyMaker(abc.ABC):
     job = 0
     """The number by which the FUSE proxy knows a placed job."""
 
+    def received_bytes(self) -> int:
+        """A Gauge of what has come for the body, other than by the link."""
+        return 0
+
     @abc.abstractmethod
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         """The sides of the resource kinds that serve such a body."""

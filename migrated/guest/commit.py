@@ -18,6 +18,7 @@ from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.guest_records import write_guest
 from migrated.linux.clock import now
+from migrated.probe.progress import unless_stalled
 from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, Go, Message, Running
@@ -51,7 +52,8 @@ async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arr
     (guest.directory / "ran").touch()
     await guest.at("guest-ran")
     calls.begin_recalls()
-    await maker.start(arrival)
+    async with unless_stalled(guest.work):
+        await maker.start(arrival)
     guest.body_started()
     await guest.at("guest-running")
     await guest.link.send(Running())

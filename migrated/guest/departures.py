@@ -9,13 +9,16 @@ import socket
 from migrated.core.reasons.staying import Why
 from migrated.guest.dump import GuestDump, SaveSink
 from migrated.guest.migrate_back import GuestCapture
+from migrated.guest.migrate_in import in_background, send_heartbeats
 from migrated.guest.migrate_on import sink_for
 from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.attachments import Attachments
 from migrated.memory.stream import StreamBroken
+from migrated.probe.progress import Stalled, unless_stalled
 from migrated.probe.status import ProcessVanished
+from migrated.ptrace.parasite_pages import remove_parasites
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.wire.framing import in_parts
@@ -56,8 +59,10 @@ class GuestDepartures:
         self._dump = GuestDump(self._guest, self._calls, sink)
         try:
             dumped = await self._dump.save()
-        except Exception:
+        except Exception as error:
             self.resume()
+            if isinstance(error, Stalled):
+                remove_parasites(self._guest.pids())
             raise
         if leave_running:
             self.resume()
@@ -68,7 +73,8 @@ class GuestDepartures:
         guest = self._guest
         try:
             await guest.at("guest-sending-on")
-            answer = await self.dump(sink_for(order, guest, self.rounds.precopy), leave_running=False)
+            async with in_background(send_heartbeats(guest.link, guest.work)):
+                answer = await self.dump(sink_for(order, guest, self.rounds.precopy), leave_running=False)
         except Exception as error:
             await self._report_failure(error, f"Process {guest.spec.pid} could not be sent on")
             return
@@ -91,12 +97,13 @@ class GuestDepartures:
         """Stop the tree and send its state, for a restore in place or a recovery point."""
         try:
             self._begin_stopping()
-            self._captured = await GuestCapture.take(self._guest, self._calls, with_orphans=not is_for_point)
-            await self._guest.at("guest-captured")
-            if is_for_point:
-                self._captured.check_for_point()
             with contextlib.closing(Attachments()) as attachments:
-                captured = await self._captured.message(None if is_for_point else attachments)
+                async with unless_stalled():
+                    self._captured = await GuestCapture.take(self._guest, self._calls, with_orphans=not is_for_point)
+                    await self._guest.at("guest-captured")
+                    if is_for_point:
+                        self._captured.check_for_point()
+                    captured = await self._captured.message(None if is_for_point else attachments)
                 for part in attachments.messages():
                     await self._guest.link.send(part)
         except Exception as error:
@@ -182,8 +189,8 @@ class GuestDepartures:
             error = Stays(Why.ENDING())
         if isinstance(error, Stays):
             what = f"Process #{pid} is unmovable"
-        elif isinstance(error, StreamBroken):
+        elif isinstance(error, StreamBroken | Stalled):
             _log.warning("guest.not_moved", extra={"pid": pid, "why": str(error)})
         else:
             _log.error("guest.not_moved", exc_info=error, extra={"pid": pid})
-        await self._guest.link.send(Failed.by(error, f"{what}: {error}"))
+        await self._guest.link.send(Failed.by(error, f"{what}: {str(error) or 'it took too long'}"))

@@ -14,7 +14,9 @@ from typing import NamedTuple
 
 from migrated.core.page_runs import Run
 from migrated.core.refusals import listed
+from migrated.criu.stalled_dump import continue_helpers, kill_when_harmless, tracer_of
 from migrated.guest.freeze import freeze_for_dump, freeze_jail
+from migrated.guest.migrate_in import in_background
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.image import read_images
@@ -24,6 +26,7 @@ from migrated.jail.messages import (
 from migrated.linux.procfs import file_position
 from migrated.memory.check import flag_reasons
 from migrated.probe.fds import external_name
+from migrated.probe.progress import Stalled, unless_stalled
 from migrated.probe.same_files import list_files
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import personality_of
@@ -34,9 +37,9 @@ from migrated.registry.refresh_images import refresh_images
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
 from migrated.wire.messages import Dumped
-from omprotocol.timeouts import scaled
 
-DUMP_TIMEOUT_S = scaled(120.0)
+_POLL_S = 0.5
+_TCP_LISTEN = "0A"
 
 
 class PageRoute(NamedTuple):
@@ -128,9 +131,31 @@ class GuestDump:
             external = [one for key in keys.values() if (one := external_name(key))]
             self._calls.accept()  # CRIU maps its parasite with a system call that is intercepted
             guest.jail.request(DumpBody(name, external, unscanned=route.unscanned), [pages.fileno()])
-        await guest.at("guest-dumping")
-        async with asyncio.timeout(DUMP_TIMEOUT_S):
-            await guest.events.dumped(name)
+        async with in_background(guest.events.dumped(name)) as dumping:
+            try:
+                async with unless_stalled(guest.work):
+                    await guest.at("guest-dumping")
+                    await asyncio.shield(dumping)
+            except Stalled:
+                await continue_helpers(dumping, guest.helpers(), guest.work)
+                await self._end_criu()
+                raise
+
+    async def _end_criu(self) -> None:
+        """Return when no CRIU holds the tree, which is then frozen, or when home has given the guest up."""
+        guest = self._guest
+        while (criu := tracer_of(guest.pids())) in guest.helpers() and not guest.link.is_closed:
+            if not _has_connections(guest.body):
+                self._waits = None  # the main threads go on in the parasite, which has their registers
+                await kill_when_harmless(lambda: [criu], guest.pids(), guest.jail.hold)
+                return
+            await asyncio.sleep(_POLL_S)
+
+
+def _has_connections(pid: int) -> bool:
+    """Whether the network namespace of the process has a TCP socket that does not listen."""
+    tables = (path.read_text().splitlines()[1:] for path in Path(f"/proc/{pid}/net").glob("tcp*"))
+    return any(line.split()[3] != _TCP_LISTEN for table in tables for line in table)
 
 
 def offsets_of(pid: int) -> dict[str, int]:

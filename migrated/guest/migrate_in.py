@@ -8,26 +8,24 @@ from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
+from migrated.probe.progress import Gauge
 from migrated.wire.link import LinkLost, ReservationCancelled
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BadMessage, ImageFiles, LeaseRequest, Message, Prepare, Refuse
-from omprotocol.timeouts import scaled
 
 HEARTBEAT_S = 1.0
-PREPARE_TIMEOUT_S = scaled(180.0)
 _Order = TypeVar("_Order", Prepare, ImageFiles)
 
 
 async def next_order(link: MessageLink, kind: type[_Order], images: Path) -> _Order:
     """Receive home's next order, which must be a `kind`.  Images that arrive meanwhile are written to `images`.
 
-    Raises LinkLost, TimeoutError, and what `write_images` raises.
+    Raises LinkLost, and what `write_images` raises.
     """
-    async with asyncio.timeout(PREPARE_TIMEOUT_S):
-        while isinstance(order := await link.receive(), ImageFiles):
-            write_images(images, order.images)
-            if order.are_complete:
-                break
+    while isinstance(order := await link.receive(), ImageFiles):
+        write_images(images, order.images)
+        if order.are_complete:
+            break
     if isinstance(order, Refuse):
         raise ReservationCancelled("home has called it off")
     if not isinstance(order, kind):
@@ -35,12 +33,14 @@ async def next_order(link: MessageLink, kind: type[_Order], images: Path) -> _Or
     return order
 
 
-async def send_heartbeats(link: MessageLink) -> None:
-    """Send heartbeats until cancelled, so that home does not keep the process frozen for a dead host."""
-    with contextlib.suppress(LinkLost):
-        while True:
+async def send_heartbeats(link: MessageLink, *gauges: Gauge) -> None:
+    """Until cancelled, tell home of each second in which the move has made progress here."""
+    before: list[object] = []
+    while True:
+        await asyncio.sleep(HEARTBEAT_S)
+        if (seen := [gauge() for gauge in gauges]) != before:
+            before = seen
             link.post(LeaseRequest(number=0))
-            await asyncio.sleep(HEARTBEAT_S)
 
 
 async def while_linked(link: MessageLink, work: Coroutine[Any, Any, None]) -> asyncio.Task[Message]:

@@ -15,15 +15,13 @@ from migrated.guest.state import GuestState
 from migrated.linux.fork_child import fork_child
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy
+from migrated.probe.progress import STALL_S
 from migrated.resources.interface.errors import Stays
 from migrated.survey.transient_states import acquired_reason
 from migrated.wire.image_transfer import send_images
 from migrated.wire.messages import Dumped, Hello, SendOn
 from migrated.wire.tls_streams import dial, join
 from omprotocol.errors import MosixError
-from omprotocol.timeouts import scaled
-
-PAGES_TIMEOUT_S = scaled(60.0)
 
 
 def sink_for(order: SendOn, guest: GuestState, precopy: Precopy) -> SaveSink:
@@ -96,7 +94,7 @@ class _PageServerSink(_OnwardSink):
         remote_end.close()
         try:
             yield PageRoute(local)
-            if await child.wait(PAGES_TIMEOUT_S) != 0:
+            if await child.wait(STALL_S) != 0:
                 raise MosixError("pages-lost", "its memory did not reach the other node")
         finally:
             child.kill()

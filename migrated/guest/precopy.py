@@ -9,7 +9,7 @@ from migrated.guest.freeze import freeze_jail, freeze_settled
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.memory.layout import inspect_memory
-from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
+from migrated.memory.rounds import ROUNDS, Precopy
 from migrated.memory.sharing import multiplying_reason
 from migrated.memory.stream import PageStream
 from migrated.memory.tracking import needs_freeze
@@ -76,7 +76,7 @@ class GuestPrecopy:
             await fault_point(self._guest.spec.run_dir, "guest-round")
 
         try:
-            with PageStream(order.secret, ROUNDS, ROUNDS_STALL_S, may_compress=order.may_compress) as stream:
+            with PageStream(order.secret, ROUNDS, may_compress=order.may_compress) as stream:
                 if order.address:
                     await stream.in_thread(lambda: stream.connect(order.address, order.port))
                 else:

@@ -10,7 +10,6 @@ from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.body import BodyMaker
 from migrated.guest.migrate_in import next_order
 from migrated.guest.spec import jail_spec
-from migrated.guest.stall import unless_stalled
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.droppable import adapt_droppable
@@ -38,9 +37,6 @@ from migrated.registry.table import RESOURCES
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Arrival, GuestSide
 from migrated.wire.messages import ImageFiles
-from omprotocol.timeouts import scaled
-
-_PAGES_TIMEOUT_S = scaled(120.0)
 
 
 class CriuBodyMaker(BodyMaker):
@@ -55,6 +51,9 @@ class CriuBodyMaker(BodyMaker):
         if self._defers:
             memory.defer_to(self._deferred)
 
+    def received_bytes(self) -> int:
+        return self._memory.streamed_bytes
+
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         prepare, needs = arrival.prepare, arrival.needs
         needs.adjusting = needs_adjusting(prepare) or prepare.is_traced or self._defers
@@ -68,7 +67,7 @@ class CriuBodyMaker(BodyMaker):
         return jail
 
     async def receive(self, arrival: Arrival) -> None:
-        self._memory.begin(_PAGES_TIMEOUT_S)
+        self._memory.begin()
         await next_order(self._guest.link, ImageFiles, self._images)
         adapt_droppable(str(self._images))
         if has_data_beyond(self._images, this_processor()):
@@ -79,12 +78,8 @@ class CriuBodyMaker(BodyMaker):
         arrival.is_confined = (self._images / GUESTS_FILTERS).exists()
 
     async def make(self, arrival: Arrival, calls: GuestCalls) -> None:
-        await unless_stalled(self._restore(arrival, calls))
-        await self._guest.at("guest-made")
-
-    async def _restore(self, arrival: Arrival, calls: GuestCalls) -> None:
         guest = self._guest
-        await self._memory.before_restore(self._images, _PAGES_TIMEOUT_S)
+        await self._memory.before_restore(self._images)
         await arrival.tasks[0]
         for kind in guest.kinds:
             await kind.before_body(arrival)
@@ -96,6 +91,7 @@ class CriuBodyMaker(BodyMaker):
         await self._memory.at_barrier(arrival.host_pids)
         arrival.streamed_bytes = self._memory.streamed_bytes
         await arrival.tasks[-1]
+        await guest.at("guest-made")
 
     def check(self, arrival: Arrival) -> None:
         jail = self._guest.jail

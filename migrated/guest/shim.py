@@ -25,6 +25,7 @@ from migrated.guest.supervise import GuestSupervisor
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.messages import JailReady
 from migrated.mfs.client.held_requests import HeldRequests
+from migrated.probe.progress import Gauge, unless_stalled
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.link import Link, ReservationCancelled
@@ -39,6 +40,8 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 TOO_SLOW = "it took too long"
 _CLOSE_TIMEOUT_S = scaled(3.0)
+_ABANDONED_S = scaled(180.0)
+"""Home gives a stalled move up.  This limit is for a home that is stuck itself, and allows for a long dump there."""
 
 
 class GuestShim:
@@ -49,6 +52,7 @@ class GuestShim:
         self._maker = maker
         self._calls = GuestCalls(guest)
         self.departures = GuestDepartures(guest, self._calls, pages)
+        self._gauges: list[Gauge] = [guest.work, maker.received_bytes, lambda: guest.link.bytes_received]
         self._has_arrived = self._needs_second_mount = False
 
     async def run(self) -> None:
@@ -57,11 +61,8 @@ class GuestShim:
         if (held := self._guest.root.held) is not None:
             asyncio.get_running_loop().add_reader(held.shims_end, self._recall_held, held)
         try:
-            heartbeat = asyncio.create_task(send_heartbeats(link), name="signs of life")
-            try:
+            async with in_background(send_heartbeats(link, *self._gauges)):
                 lease = await self._arrive()
-            finally:
-                heartbeat.cancel()
             if lease is not None:
                 await self._serve(lease)
         except (MosixError, OSError, TimeoutError) as error:
@@ -74,10 +75,12 @@ class GuestShim:
     async def _arrive(self) -> GuestLease | None:
         """Make the body, and start it if home commits.  Returns its lease if it runs."""
         guest, spec, link = self._guest, self._guest.spec, self._guest.link
-        prepare = await next_order(link, Prepare, guest.images)
+        async with unless_stalled(*self._gauges, limit_s=_ABANDONED_S):
+            prepare = await next_order(link, Prepare, guest.images)
         await guest.at("guest-prepare")
         try:
-            arrival, decision = await self._make_body(prepare)
+            async with unless_stalled(*self._gauges, limit_s=_ABANDONED_S):
+                arrival, decision = await self._make_body(prepare)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             cause = Stays(Why.TWO_MOUNTS()) if self._needs_second_mount else error
             why = f"Node {spec.node} could not restore process {spec.pid}: {str(cause) or TOO_SLOW}"

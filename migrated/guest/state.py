@@ -26,6 +26,7 @@ from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.mfs.client.held_requests import HeldRequest
 from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.maps import read_status, read_threads
+from migrated.probe.progress import HelperWork, own_helpers, own_threads
 from migrated.probe.status import state_of
 from migrated.processors.on_host import GuestTracing
 from migrated.relay.guest_table import GuestRelays
@@ -69,6 +70,8 @@ class GuestState:
         self.watched_memory: list[Run] = []
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()
+        self.work = HelperWork(lambda: [*self.helpers(), *own_threads()])
+        """The progress of a dump or a restore."""
 
     @property
     def jail(self) -> TreeJail:
@@ -87,8 +90,12 @@ class GuestState:
         return self.jail.init_pid if self.spec.root == "mfs" else None
 
     async def expect(self, event: type[JailEvent]) -> None:
-        """Wait for the jail's next event, which must be this one.  Raises MosixError, TimeoutError."""
-        await self.events.expect(event, BARRIER_TIMEOUT_S * 2)
+        """Wait for the jail's next event, which must be this one.  Raises MosixError."""
+        await self.events.expect(event)
+
+    def helpers(self) -> list[int]:
+        """The processes that serve the tree: the FUSE proxy, those of the jail, and CRIU."""
+        return own_helpers(set(self.started_jail.pids()) if self.started_jail is not None else ())
 
     async def at(self, step: str) -> None:
         """Pass a fault point."""

@@ -51,9 +51,8 @@ def begin_epoch(home: HomeState, session: HostSession, state: State) -> None:
         home.step(state)
 
 
-async def send_go(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> None:
+async def send_go(home: HomeState, session: HostSession) -> None:
     """After `decide`: tell the host to start the body.  From here on the lease decides when the guest is lost."""
-    dispatcher.silence_timeout_s = None
     survive_outages(home, session)
     await session.link.send(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -23,6 +24,7 @@ from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
 from migrated.probe.maps import read_threads
+from migrated.probe.progress import STALL_S, Gauge, Stalled, unless_stalled
 from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
@@ -43,9 +45,13 @@ from migrated.wire.messages import (
 )
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _QUEUE_LENGTH = 16
+RESUME_S = scaled(3.0)
+"""How long a host that has stalled may take to resume the body."""
+_POLL_S = 0.05
 _BODY_EVENTS = get_args(BodyEvent)
 _Answer = TypeVar("_Answer", bound=Message)
 
@@ -59,7 +65,7 @@ class GuestFailed(MosixError):
 
 
 class HomeDispatcher:
-    """Reads one link until it is lost, and then sets `lost`.  Silence for `silence_timeout_s` also counts as lost.
+    """Reads one link until it is lost, and then sets `lost`.
 
     `screen` sees each message first, and returns True if it has dealt with it.
     """
@@ -76,8 +82,8 @@ class HomeDispatcher:
         self.has_orphans = False
         """Whether the tree had orphans at its last capture.  CRIU could not dump it then."""
         self._failed: Failed | None = None
-        self._silence_timeout_s: float | None = None
-        self._limit: asyncio.Timeout | None = None
+        self._heartbeats = 0
+        self._stalled_at_s = math.inf
         self._resuming = 0
         self._parts = bytearray()
         self._settings_watch = SettingsWatch(self._steered_pids)
@@ -104,28 +110,24 @@ class HomeDispatcher:
         return self.ended is not None
 
     @property
-    def silence_timeout_s(self) -> float | None:
-        """How long the peer may be silent; None for no limit.  A change also applies to the receive in progress."""
-        return self._silence_timeout_s
+    def is_stuck(self) -> bool:
+        """Whether the host has stalled, and has not resumed the body since.  It may still renew its lease."""
+        return self._resuming > 0 and now() >= self._stalled_at_s + RESUME_S
 
-    @silence_timeout_s.setter
-    def silence_timeout_s(self, seconds: float | None) -> None:
-        self._silence_timeout_s = seconds
-        if self._limit is not None and not self._limit.expired():
-            self._limit.reschedule(None if seconds is None else asyncio.get_running_loop().time() + seconds)
+    async def until_resumed(self) -> None:
+        """After a stall: return when the host has resumed the body, or `is_stuck`."""
+        while self._resuming and self._stalled_at_s < math.inf and not self.is_stuck:
+            await asyncio.sleep(_POLL_S)
+
+    def heartbeats(self) -> int:
+        """A Gauge of the host's work for a move."""
+        return self._heartbeats
 
     async def run(self) -> None:
         """Read until the link is lost.  Never raises for what the peer does."""
         try:
             while True:
-                try:
-                    async with asyncio.timeout(self._silence_timeout_s) as self._limit:
-                        message = await self._link.receive(self._take_at_once)
-                finally:
-                    self._limit = None
-                await self._take(message)
-        except TimeoutError:
-            self.why_lost = f"no sign of life for {self._silence_timeout_s} s"
+                await self._take(await self._link.receive(self._call_handlers))
         except LinkLost as error:
             self.why_lost = self.why_lost or error.why
         except BadMessage as error:
@@ -137,23 +139,23 @@ class HomeDispatcher:
                 self._answers.get_nowait()
             self._answers.put_nowait(None)
 
-    async def answer(self, kind: type[_Answer], timeout_s: float) -> _Answer:
-        """Wait for an answer of this kind.  Raises GuestFailed, LinkLost, TimeoutError."""
-        async with asyncio.timeout(timeout_s):
-            while True:
-                message = await self._answers.get()
-                if message is None:
-                    self._answers.put_nowait(None)
-                    raise LinkLost(self.why_lost)
-                if isinstance(message, kind):
-                    return message
-                if isinstance(message, Failed):
-                    raise GuestFailed(message)
+    async def answer(self, kind: type[_Answer], limit_s: float = STALL_S) -> _Answer:
+        """Wait for an answer of this kind.  Raises like `next_answer`."""
+        while not isinstance(message := await self.next_answer(limit_s), kind):
+            pass
+        return message
 
-    async def next_answer(self, timeout_s: float) -> Message:
-        """Wait for any answer.  Raises GuestFailed, LinkLost, TimeoutError."""
-        async with asyncio.timeout(timeout_s):
-            message = await self._answers.get()
+    async def next_answer(self, limit_s: float = STALL_S, also: Iterable[Gauge] = ()) -> Message:
+        """Wait for any answer, while the host's heartbeats or `also` show progress.
+
+        Raises GuestFailed, LinkLost, Stalled.
+        """
+        try:
+            async with unless_stalled(self.heartbeats, *also, limit_s=limit_s):
+                message = await self._answers.get()
+        except Stalled:
+            self._stalled_at_s = now()
+            raise
         if message is None:
             self._answers.put_nowait(None)
             raise LinkLost(self.why_lost)
@@ -190,10 +192,6 @@ class HomeDispatcher:
         while not dropped.empty():
             dropped.get_nowait()
         self._link.post(Resume(keeps_tracking))
-
-    def _take_at_once(self, message: Message) -> bool:
-        """While silence is limited, every message must reach `run`, which restarts the timer."""
-        return self._silence_timeout_s is None and self._call_handlers(message)
 
     def _call_handlers(self, message: Message) -> bool:
         """Returns whether the message has any."""
@@ -263,6 +261,8 @@ class HomeDispatcher:
                 self._home.lease.answered(now())
                 if number:
                     self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
+                else:
+                    self._heartbeats += 1
             case UsageReport():
                 self._check_idle(message)
                 self._home.description.usage = message
@@ -270,6 +270,8 @@ class HomeDispatcher:
                     self._follow_ids(message)
             case Resumed():
                 self._resuming -= 1
+                if not self._resuming:
+                    self._stalled_at_s = math.inf
 
     def _check_idle(self, usage: UsageReport) -> None:
         """A moved job is idle at home if its usage is unchanged, and its deputies have not run."""

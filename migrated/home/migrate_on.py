@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 
 from migrated.core.commit_states import State
+from migrated.core.errors import MoveStalled
 from migrated.home.bodies.criu_bodies import FromHost
 from migrated.home.commit import ProcessLost, begin_epoch, decide, revoke, send_go, until_running
 from migrated.home.dispatch import Dispatch, HomeDispatcher
@@ -94,7 +95,7 @@ async def migrate_on(
         close_session(home, session)
         await _resume_on_old_host(home, old)
         if isinstance(failure, TimeoutError):
-            raise StaysThere(home.pid, report.origin, "the move took too long") from None
+            raise MoveStalled(home.pid, f"to node {report.target}", failure, f"at node {report.origin}") from None
         raise
     await _commit(home, origin, old, session, dispatcher, move)
     report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
@@ -120,14 +121,16 @@ async def _commit(
     home.relays.detach(move.dumped.unread)
     with home.switching(session, move):
         try:
-            await send_go(home, session, dispatcher)
+            await send_go(home, session)
             await until_running(home, session, dispatcher)
-        except (MosixError, TimeoutError):
+        except (MosixError, TimeoutError) as failure:
             if not await revoke(home, session):
                 close_session(home, origin)  # the supervisor then finds that no body is left
                 raise ProcessLost(home.pid, session.destination.node) from None
             _switch_back(home, origin)
             await _resume_on_old_host(home, old)
+            if isinstance(failure, TimeoutError):
+                raise MoveStalled(home.pid, f"to node {session.node}", failure, f"at node {origin.node}") from None
             raise StaysThere(home.pid, origin.destination.node, "the other node did not start it") from None
         home.session = session
         if origin.file_server is not None:

@@ -15,8 +15,7 @@ from collections.abc import Awaitable, Callable
 
 from migrated.core import precopy_policy
 from migrated.core.commit_states import State
-from migrated.core.errors import ProcessGone
-from migrated.core.lease import certain_after_s
+from migrated.core.errors import MoveStalled, ProcessGone
 from migrated.core.reasons.losing import WhyLost
 from migrated.criu.dump import local_helper
 from migrated.home.become_deputies import become_deputies, begin_serving
@@ -56,11 +55,9 @@ from migrated.survey.retry import survey_with_retries
 from migrated.wire.memory_messages import MemoryLayout
 from migrated.wire.offer import Reservation
 from migrated.wire.requests import Destination, MoveProgress, MoveReport, ReportProgress
-from omprotocol.errors import MosixError
 from omprotocol.reason import NO_REASON, Reason
 from omprotocol.timeouts import scaled
 
-SILENCE_TIMEOUT_S = scaled(10.0)
 _SHIM_EXIT_S = scaled(1.0)
 """How long to wait for the lock of a descendant: the shim of one that has just come home may still be exiting."""
 
@@ -179,9 +176,7 @@ async def _freeze_and_move(
             await _after_commit(home, session, freezer, failure)
         _undo(home, session, freezer)
         if isinstance(failure, TimeoutError):
-            raise MosixError(
-                "timeout", f"Node {destination.node} took too long; process {home.pid} goes on at home.", 5
-            ) from None
+            raise MoveStalled(home.pid, f"to node {destination.node}", failure, "at home") from None
         raise
 
 
@@ -208,7 +203,6 @@ async def hand_over(
     After a failure the caller must revoke the commit if the state is COMMITTED, and roll back.
     """
     move, report = Move(None, session), MoveReport(home.pid, home.spec.node, session.node)
-    dispatcher.silence_timeout_s = max(certain_after_s(home.spec.lease_s), SILENCE_TIMEOUT_S)
     with dispatcher.explaining_failures():
         report.bytes = await source.make(move, session, dispatcher)
         check_spare_descriptors()
@@ -228,7 +222,7 @@ async def hand_over(
 async def _commit(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> None:
     decide(home, session, State.COMMITTED)
     await home.at("home-committed")
-    await send_go(home, session, dispatcher)
+    await send_go(home, session)
     await home.at("home-gone")
     await until_running(home, session, dispatcher)
     await home.at("home-running")

@@ -19,8 +19,8 @@ from migrated.home.dispatch import HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled, temporary_freezer
 from migrated.home.state import HomeState
 from migrated.inplace.deputy_memory import DeputyMemory
-from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
-from migrated.memory.stream import STALL_S, PageSink, PageStream
+from migrated.memory.rounds import ROUNDS, Precopy
+from migrated.memory.stream import PageSink, PageStream
 from migrated.memory.tracking import needs_freeze
 from migrated.probe.thread_activity import until_asleep
 from migrated.wire.link import LinkLost
@@ -67,7 +67,7 @@ async def precopy_out(
             await stream.in_thread(lambda: stream.connect(there.address, reservation.ports.pages))
             await precopy.run(stream, lambda status: _show(home, status, progress))
 
-        stream = PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S, may_compress=reservation.may_compress)
+        stream = PageStream(reservation.hello.token, ROUNDS, may_compress=reservation.may_compress)
         with stream, _as_failed_copy(home, "at home"):
             await home.request.cancellation.during(send())
         await home.at("home-precopied")
@@ -83,7 +83,7 @@ async def inspect_body(home: HomeState, dispatcher: HomeDispatcher) -> MemoryLay
     home.session.link.post(InspectMemory())
     async with resuming_on_failure(dispatcher):
         with _as_failed_copy(home, f"on node {home.session.node}"):
-            return await dispatcher.answer(MemoryLayout, STALL_S)
+            return await dispatcher.answer(MemoryLayout)
 
 
 async def precopy_on(
@@ -126,7 +126,7 @@ async def receive_rounds(
     """Have the host send `areas` in rounds, into `sink`.  Raises MosixError."""
     session, secret = home.session, secrets.token_hex(16)
     assert session is not None
-    with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, f"on node {session.node}"):
+    with PageStream(secret, ROUNDS) as stream, _as_failed_copy(home, f"on node {session.node}"):
         await stream.in_thread(lambda: stream.connect(session.destination.whereabouts.address, session.pages_port))
         session.link.post(StartRounds(areas, secret, may_compress=session.may_compress))
         receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(sink)), name="rounds")
@@ -188,7 +188,7 @@ async def begin_tracking(home: HomeState, layout: MemoryLayout, precopy: Precopy
 
 
 async def _follow(home: HomeState, dispatcher: HomeDispatcher, progress: ReportProgress) -> RoundsStatus:
-    while not (status := await dispatcher.answer(RoundsStatus, STALL_S)).is_over:
+    while not (status := await dispatcher.answer(RoundsStatus)).is_over:
         await _show(home, status, progress)
     await home.at("home-precopied")
     return status

@@ -23,12 +23,11 @@ from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.memory.last_pass import LAST_PASS, RETURN_STALL_S
 from migrated.memory.stream import RECORD_BYTES, PageSink, PageStream, StreamBroken
+from migrated.probe.progress import Gauge
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
 from migrated.wire.messages import Pages, PagesEnd, WantPages
-from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-PAGE_TIMEOUT_S = scaled(30.0)
 _Write = Callable[[Pages], None]
 
 
@@ -51,7 +50,7 @@ async def receive_memory(
             memory.discard(main, without(union(held.get(pid, ()), inherited[pid]), current))
     if end is None:
         session.link.post(WantPages())
-        await _by_link(dispatcher, write, None)
+        await _by_link(dispatcher, write)
     return stream.carried_bytes
 
 
@@ -97,7 +96,7 @@ async def _by_stream(
     session.link.post(order)
     receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(memory)), name="last pass")
     try:
-        end = await _by_link(dispatcher, write, receiving)
+        end = await _by_link(dispatcher, write, lambda: stream.carried_bytes)
         await receiving
     except TimeoutError:
         raise
@@ -110,24 +109,14 @@ async def _by_stream(
     return end
 
 
-async def _by_link(dispatcher: HomeDispatcher, write: _Write, receiving: asyncio.Task[None] | None) -> PagesEnd:
-    """Write the Pages that arrive.  The link may be silent for as long as `receiving` runs, and has not failed."""
+async def _by_link(dispatcher: HomeDispatcher, write: _Write, *stream: Gauge) -> PagesEnd:
+    """Write the Pages that arrive.  The link may be silent for as long as the `stream` makes progress."""
     while True:
-        is_streaming = receiving is not None and not receiving.done()
-        try:
-            part = await dispatcher.next_answer(PAGE_TIMEOUT_S)
-        except TimeoutError:
-            if is_streaming and not _has_failed(receiving):
-                continue
-            raise
+        part = await dispatcher.next_answer(also=stream)
         if isinstance(part, PagesEnd):
             return part
         if isinstance(part, Pages):
             write(part)
-
-
-def _has_failed(task: asyncio.Task[None] | None) -> bool:
-    return task is not None and task.done() and task.exception() is not None
 
 
 @contextlib.contextmanager

@@ -54,10 +54,9 @@ class JailEventQueue:
         """Return the next event that is not about a dump.  The last one is `JailGone`."""
         return await self._others.get()
 
-    async def expect(self, wanted: type[JailEvent], timeout_s: float) -> None:
-        """Take the next event, which must be of this type.  Raises MosixError, TimeoutError."""
-        async with asyncio.timeout(timeout_s):
-            event = await self.next()
+    async def expect(self, wanted: type[JailEvent]) -> None:
+        """Take the next event, which must be of this type.  Raises MosixError."""
+        event = await self.next()
         if not isinstance(event, wanted):
             raise failure_of(event, "restore-failed")
 

@@ -105,7 +105,7 @@ class LastPass:
                 stream.send(self._parts(opened, tracer))
             stream.finish()
 
-        with PageStream(secret, LAST_PASS, may_compress=may_compress) as stream:
+        with PageStream(secret, LAST_PASS, None, may_compress=may_compress) as stream:
             task = asyncio.create_task(stream.in_thread(send), name="last pass")
             try:
                 yield

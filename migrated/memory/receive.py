@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import socket
 import threading
@@ -25,7 +26,7 @@ from migrated.linux.fork_child import Child
 from migrated.memory.deferred_writes import DeferredWrites
 from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan
 from migrated.memory.process_vm import ProcessMemory
-from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S
+from migrated.memory.rounds import ROUNDS
 from migrated.memory.staging import Staging, contents, release
 from migrated.memory.stream import PageStream, ReadSibling, StreamBroken
 from migrated.ptrace.protected_pages import WriteMemory
@@ -40,20 +41,22 @@ _WRITERS = 8
 class Memory:
     """The receiving side of a guest's memory transfer.  The methods are called in this order."""
 
-    streamed_bytes = 0
-    """After `received`, what the last pass has carried."""
+    @property
+    def streamed_bytes(self) -> int:
+        """What the last pass has carried so far."""
+        return 0
 
     def defer_to(self, deferred: DeferredWrites) -> None:
         """Leave to `deferred` the writes that only a tracer may make.  CRIU traces the copy until it is released."""
 
-    def begin(self, timeout_s: float) -> None:
-        """Start to receive; the source must begin to send within `timeout_s`.
+    def begin(self) -> None:
+        """Start to receive.
 
         This may start threads, so the caller must have done all its forks.
         """
 
-    async def before_restore(self, images: Path, timeout_s: float) -> None:
-        """Wait for the pages that the restore needs.  Raises MosixError, OSError, ValueError, TimeoutError."""
+    async def before_restore(self, images: Path) -> None:
+        """Wait for the pages that the restore needs.  Raises MosixError, OSError, ValueError."""
 
     async def received(self, pids: Mapping[int, int]) -> None:
         """Write the last pass into the copy.  `pids`: PID at home -> PID here.  Raises OSError."""
@@ -76,9 +79,9 @@ class MemoryFromImages(Memory):
         """Whether the process that receives the pages has ended."""
         return self._receiver.ended()
 
-    async def before_restore(self, images: Path, timeout_s: float) -> None:
+    async def before_restore(self, images: Path) -> None:
         """Wait until the page server has written all images."""
-        if await self._receiver.wait(timeout_s) != 0:
+        if await self._receiver.wait(math.inf) != 0:
             raise MosixError("pages-lost", "its memory did not arrive")
 
     def end(self) -> None:
@@ -93,16 +96,20 @@ class StreamedMemory(Memory):
         self._listener = listener
         self._secret = secret
         self._staging = Staging()
-        self._stream = PageStream(secret, LAST_PASS)
+        self._stream = PageStream(secret, LAST_PASS, None)
         self._plan = MemoryPlan()
         self._sink = _LastPassSink()
         self._receiving: Future[None] = Future()
         self._users: list[threading.Thread] = []
         """The threads that use the staging area."""
 
+    @property
+    def streamed_bytes(self) -> int:
+        return self._stream.carried_bytes
+
     def receive_rounds(self, read_sibling: ReadSibling = lambda *_: False) -> None:
         """Before `begin`, and before any fork: receive the rounds.  Blocks, and leaves no thread.  Raises OSError."""
-        with PageStream(self._secret, ROUNDS, ROUNDS_STALL_S) as stream:
+        with PageStream(self._secret, ROUNDS) as stream:
             stream.accept(self._listener)
             stream.receive(self._staging, read_sibling)
 
@@ -110,17 +117,17 @@ class StreamedMemory(Memory):
         """This holds for the last pass and for the pages from the rounds."""
         self._sink.defer = deferred.add
 
-    def begin(self, timeout_s: float) -> None:
+    def begin(self) -> None:
         """Start the receiving threads."""
 
         def receive() -> None:
             with self._stream, contextlib.closing(self._sink):
-                self._stream.accept(self._listener, timeout_s)
+                self._stream.accept(self._listener, math.inf)
                 self._stream.receive(self._sink)
 
         self._receiving = _in_thread(receive)[1]
 
-    async def before_restore(self, images: Path, timeout_s: float) -> None:
+    async def before_restore(self, images: Path) -> None:
         """Read the plan, free the stale pages, and complete the parent snapshot."""
         plan = self._plan = msgspec.msgpack.decode((images / PLAN_IMAGE).read_bytes(), type=MemoryPlan)
         snapshot = ParentSnapshot(images, plan.snapshot) if plan.snapshot else None
@@ -147,7 +154,6 @@ class StreamedMemory(Memory):
         """Have the threads write into the copy, and wait until they are done."""
         self._sink.targets.set_result(pids)
         await asyncio.wrap_future(self._receiving)
-        self.streamed_bytes = self._stream.carried_bytes
 
     async def at_barrier(self, pids: Mapping[int, int]) -> None:
         """Write the staged pages into the copy.  The tree is frozen meanwhile, so several processors share the work."""

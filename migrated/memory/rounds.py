@@ -33,8 +33,6 @@ from omprotocol.timeouts import scaled
 
 ROUNDS: Final = "rounds"
 """The purpose of the page stream that carries them."""
-ROUNDS_STALL_S: Final = scaled(25)
-"""How long that may carry nothing."""
 _REPORT_S, _POLL_S = 0.2, 0.004
 _READS_TIMEOUT_S: Final = scaled(15.0)
 _Result = TypeVar("_Result")

@@ -26,6 +26,7 @@ import asyncio
 import contextlib
 import hmac
 import itertools
+import math
 import os
 import socket
 import struct
@@ -47,6 +48,7 @@ from migrated.linux.buffers import buffer
 from migrated.linux.tcp_info import progress_of
 from migrated.memory.compression import RecordCompressor, decompress
 from migrated.memory.process_vm import RUNS_LIMIT, ProcessMemory
+from migrated.probe.progress import STALL_S
 from migrated.wire.screened_listener import screened
 from omprotocol.timeouts import scaled
 
@@ -54,8 +56,8 @@ STREAMS: Final = 2
 """The number of parallel connections.  A single one saturates one core of the host and only half of a fast network."""
 RECORD_BYTES: Final = 512 << 10
 """The memory per record: small enough to stay in the CPU cache while it is read, encrypted and sent."""
-STALL_S: Final = scaled(60)
-"""The default for how long a connection may carry nothing."""
+_QUIET_S: Final = 1.0
+"""After so long without a record, zeros are sent too, so that the receiver sees progress."""
 _CALL_TIMEOUT_S: Final = 1
 """For one system call.  One that has carried a part of a record returns only then, and hides when the stall began."""
 _BUFFERED_RECORDS: Final = 24
@@ -130,10 +132,13 @@ def load_algorithms() -> None:
 class PageStream:
     """One end of one transfer, as a context manager.  `purpose` tells apart the transfers that have the same secret.
 
+    `stall_s`: how long a connection may carry nothing; None if it waits for a dump or a restore, and its owner ends it.
     `may_compress`: this end sends, and may compress records.
     """
 
-    def __init__(self, secret: str, purpose: str, stall_s: int = STALL_S, *, may_compress: bool = False) -> None:
+    def __init__(
+        self, secret: str, purpose: str, stall_s: float | None = STALL_S, *, may_compress: bool = False
+    ) -> None:
         labels = [f"openmosix/memory/v4 {purpose} {number}".encode() for number in range(STREAMS)]
         digests = [hmac.digest(secret.encode(), label, "sha256") for label in labels]
         self._keys = {bytes([number]) + one[_KEY_BYTES:]: one[:_KEY_BYTES] for number, one in enumerate(digests)}
@@ -266,11 +271,12 @@ class _Connection:
     """Writes or reads the records of one connection."""
 
     def __init__(
-        self, opened: socket.socket, key: bytes, stall_s: int, compressor: RecordCompressor | None = None
+        self, opened: socket.socket, key: bytes, stall_s: float | None, compressor: RecordCompressor | None = None
     ) -> None:
         self.socket = opened
         self.carried_bytes = self.read_bytes = 0
         self._stall_s, self._compressor = stall_s, compressor
+        self._written_at_s = time.monotonic()
         self._cipher = AESOCB3(key)
         self._nonces = (number.to_bytes(12, "big") for number in itertools.count())
         self._offer_nonces = (number.to_bytes(12, "big") for number in itertools.count(1 << 95))
@@ -289,7 +295,8 @@ class _Connection:
             if is_running:
                 return [], []
             raise
-        data, zeros = _squeeze_out_zeros(batch, self._plain[:size]) if part.skips_zeros else (batch, [])
+        skips_zeros = part.skips_zeros and time.monotonic() < self._written_at_s + _QUIET_S
+        data, zeros = _squeeze_out_zeros(batch, self._plain[:size]) if skips_zeros else (batch, [])
         if data and not (part.sibling and self._offer(part, data)):
             self.write(part.pid, data)
         return data, zeros
@@ -337,6 +344,7 @@ class _Connection:
         self._cipher.encrypt_into(next(self._nonces), plain[:at], None, self._encrypted[_LENGTH.size : end])
         self._send(self._encrypted[:end])
         self.carried_bytes += end
+        self._written_at_s = time.monotonic()
 
     def _send(self, left: memoryview) -> None:
         while left:
@@ -402,7 +410,7 @@ class _Connection:
             slot = slot[count:]
 
     def _unless_stalled(self, call: Callable[[], _Result], why_stalled: str) -> _Result:
-        end_s = time.monotonic() + self._stall_s
+        end_s = time.monotonic() + (self._stall_s or math.inf)
         while True:
             try:
                 return call()

@@ -16,7 +16,7 @@ from migrated.ptrace.short_transfers import repair_threads
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-_NAME: Final = "/memfd:CRIUMFD (deleted)"
+PARASITE: Final = "/memfd:CRIUMFD (deleted)"
 _LEAVE_TIMEOUT_S: Final = scaled(2.0)
 _POLL_S: Final = 0.005
 
@@ -27,7 +27,7 @@ def remove_parasites(pids: Sequence[int]) -> None:
     for pid in pids:
         try:
             with contextlib.suppress(ProcessGone):
-                while (pages := [one for one in read_layout(pid) if one.name == _NAME]) and not _unmap(pid, pages):
+                while (pages := [one for one in read_layout(pid) if one.name == PARASITE]) and not _unmap(pid, pages):
                     if time.monotonic() > deadline:
                         raise TimeoutError("a thread still runs it")
                     time.sleep(_POLL_S)

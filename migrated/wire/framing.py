@@ -16,7 +16,8 @@ FRAME_LIMIT_BYTES = 16 << 20
 """Longest frame between shims: the small CRIU images of a process with many mappings travel in one."""
 
 LENGTH_BYTES = 4
-_PART_BYTES = FRAME_LIMIT_BYTES - 4096
+_PART_BYTES = 1 << 20
+"""Only a whole message shows progress, so it must cross a slow link within seconds."""
 
 
 def pack(message: Message) -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import ImageFiles
 
-_PART_BYTES = 4 << 20
+_PART_BYTES = 1 << 20
 
 
 async def send_images(link: MessageLink, images: Mapping[str, bytes]) -> None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from dataclasses import dataclass
 
 from migrated.criu.prefork import PreforkedHelper
 from migrated.home.bodies.dump import dump_request, dump_tree
 from migrated.home.bodies.new_body import until_at_barrier
-from migrated.home.bodies.send_memory import PAGES_TIMEOUT_S, ToPageServer, ToPageStream
+from migrated.home.bodies.send_memory import ToPageServer, ToPageStream
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.jail_request import preparation
 from migrated.home.kind_contexts import KindContexts
@@ -16,8 +17,9 @@ from migrated.home.state import HomeState, HostSession
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy
 from migrated.memory.stream import StreamBroken
+from migrated.probe.progress import Gauge, unless_stalled
 from migrated.ptrace.freezer import Freezer
-from migrated.resources.interface.home_side import HomeDump, Move
+from migrated.resources.interface.home_side import HomeDump, Images, Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.messages import Dumped, ImageFiles, SendOn
 from migrated.wire.requests import MoveProgress, ReportProgress
@@ -51,15 +53,15 @@ class FromOriginal:
                 last_pass.start_early()
                 there = session.destination.address, session.pages_port, session.token
                 await held.enter_async_context(last_pass.sending(*there, may_compress=session.may_compress))
-            move.images = await dump_tree(home, move.dump, self.helper, sink)
+            move.images = await dump_tree(home, move.dump, self.helper, sink, dispatcher.heartbeats)
             restoring.enter(kind.restoring(prepare, move) for kind in home.kinds)
             await home.at("home-dumped")
-            await send_images(session.link, move.images)
+            await _send_images(session, dispatcher, move.images)
             await self.progress(MoveProgress("restore"))
             await home.at("home-prepared")
             if session.streamed:
                 await home.request.cancellation.during(self._until_connected(last_pass, session, dispatcher))
-            streamed_bytes = await until_at_barrier(home, session, dispatcher, last_pass.planned_bytes)
+            streamed_bytes = await until_at_barrier(home, session, dispatcher)
         memory_bytes = sum(one.facts.memory_bytes for one in home.tree.all_processes)
         return session.link.bytes_sent + (streamed_bytes or memory_bytes)
 
@@ -68,7 +70,7 @@ class FromOriginal:
             await last_pass.connected()
         except StreamBroken as error:
             with contextlib.suppress(TimeoutError):  # raises the host's own reason, if the host has given up
-                await dispatcher.next_answer(_REASON_TIMEOUT_S)
+                await asyncio.wait_for(dispatcher.next_answer(), _REASON_TIMEOUT_S)
             where = f"node {session.node}, TCP port {session.pages_port}"
             message = f"Process {self.home.pid} could not be sent to {where}: {error}. It goes on at home."
             raise MosixError("pages-lost", message, 255) from None
@@ -98,25 +100,30 @@ class FromHost:
                 may_compress=session.may_compress,
             )
         )
-        dumped, move.images = await home.request.cancellation.during(receive_dumped(self.old, PAGES_TIMEOUT_S))
+        dumped, move.images = await home.request.cancellation.during(receive_dumped(self.old, dispatcher.heartbeats))
         move.dumped = dumped
         prepare = preparation(home, move)
         with KindContexts() as restoring:
             restoring.enter(kind.restoring(prepare, move) for kind in home.kinds)
             await self.progress(MoveProgress("restore"))
-            await session.link.send(prepare)
-            await send_images(session.link, move.images)
-            streamed_bytes = await until_at_barrier(home, session, dispatcher, dumped.memory_bytes)
+            session.link.post(prepare)
+            await _send_images(session, dispatcher, move.images)
+            streamed_bytes = await until_at_barrier(home, session, dispatcher)
         return sum(map(len, move.images.values())) + (streamed_bytes or home.description.usage.memory_bytes)
 
 
-async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
-    """Receive the guest's answer to SendOn, and the images that precede it.
+async def _send_images(session: HostSession, dispatcher: HomeDispatcher, images: Images) -> None:
+    async with unless_stalled(dispatcher.heartbeats):
+        await send_images(session.link, images)
 
-    `timeout_s` applies to each message.  Raises what `HomeDispatcher.next_answer` raises.
+
+async def receive_dumped(old: HomeDispatcher, taking: Gauge) -> tuple[Dumped, dict[str, bytes]]:
+    """Receive the old host's answer to SendOn, and the images that precede it.
+
+    `taking`: the progress of the new host.  Raises like `HomeDispatcher.next_answer`.
     """
     images: dict[str, list[bytes]] = {}
-    while not isinstance(answer := await dispatcher.next_answer(timeout_s), Dumped):
+    while not isinstance(answer := await old.next_answer(also=[taking]), Dumped):
         if isinstance(answer, ImageFiles):
             for name, data in answer.images.items():
                 images.setdefault(name, []).append(data)

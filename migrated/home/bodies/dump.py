@@ -13,12 +13,15 @@ from typing import Any, Final, Protocol
 from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.error import CriuError
 from migrated.criu.prefork import PreforkedHelper
+from migrated.criu.stalled_dump import continue_helpers, kill_when_harmless
 from migrated.home.remote_session import clear_directory
 from migrated.home.state import HomeState
 from migrated.home.stopped_tasks import after_dump, stopped_of
 from migrated.images.image import read_images
 from migrated.images.processes import is_stopped, pending_signals, signal_number
+from migrated.probe.progress import Gauge, HelperWork, Stalled, unless_stalled
 from migrated.probe.same_files import list_files
+from migrated.probe.status import children_or_empty
 from migrated.ptrace.freezer import Freezer
 from migrated.registry.refresh_images import refresh_images
 from migrated.resources.interface.home_side import HomeDump, Images
@@ -49,8 +52,11 @@ def dump_request(home: HomeState, freezer: Freezer) -> DumpRequest:
     )
 
 
-async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, sink: DumpSink) -> Images:
-    """Dump the tree, and return its images without the pages.  Raises MosixError, OSError, ValueError."""
+async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, sink: DumpSink, taking: Gauge) -> Images:
+    """Dump the tree, and return its images without the pages.  `taking`: the progress of the sink.
+
+    Raises MosixError, OSError, ValueError.
+    """
     images = Path(dump.request.images_dir)
     clear_directory(images)
     images.mkdir(mode=0o700, parents=True)
@@ -58,7 +64,7 @@ async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, si
         with contextlib.ExitStack() as held:
             for condition in dump.conditions:
                 held.enter_context(condition)
-            await sink.receive(dump.request, partial(asyncio.to_thread, run_dump, dump.request, helper))
+            await sink.receive(dump.request, partial(_run, home, dump.request, helper, taking))
         refresh_images(images, [one.facts.pid for one in home.tree.all_processes], home.record.waits)
         home.originals.descendants.read_images(images)
         home.description.signals_in_image = [signal_number(info) for info in pending_signals(str(images), home.pid)]
@@ -73,3 +79,21 @@ async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, si
     finally:
         after_dump(stopped_of(home))
         clear_directory(images)
+
+
+async def _run(home: HomeState, request: DumpRequest, helper: PreforkedHelper, taking: Gauge) -> None:
+    """Run CRIU to its end.  Raises CriuError, or Stalled once CRIU has let the tree go."""
+
+    def helpers() -> list[int]:
+        return [helper.pid, *children_or_empty(helper.pid)]
+
+    dumping, work = asyncio.create_task(asyncio.to_thread(run_dump, request, helper), name="dump"), HelperWork(helpers)
+    try:
+        async with unless_stalled(work, taking):
+            await asyncio.shield(dumping)
+    except Stalled:
+        await continue_helpers(dumping, helpers(), work, taking)
+        if not dumping.done():
+            await kill_when_harmless(helpers, [one.facts.pid for one in home.tree.all_processes])
+        await asyncio.gather(dumping, return_exceptions=True)
+        raise

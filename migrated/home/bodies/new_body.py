@@ -1,8 +1,6 @@
 """Makes a body on a host, up to the barrier at which it waits for the commit.
 
 A `BodySource` says where the body comes from.  criu_bodies.py has the two that restore a dump.
-
-Home gives up a restore after 60 s, plus one second for every 5 MB of memory.
 """
 
 from __future__ import annotations
@@ -14,11 +12,6 @@ from migrated.home.remote_session import while_served
 from migrated.home.state import HomeState, HostSession
 from migrated.resources.interface.home_side import Move
 from migrated.wire.messages import AtBarrier
-from omprotocol.timeouts import scaled
-
-BARRIER_TIMEOUT_S = scaled(60.0)
-SLOWEST_BYTES_PER_S = 5e6
-"""A slower memory transfer times out.  This is about half the rate of a 100 Mbit/s link."""
 
 
 class BodySource(Protocol):
@@ -31,8 +24,7 @@ class BodySource(Protocol):
         """
 
 
-async def until_at_barrier(home: HomeState, session: HostSession, dispatcher: HomeDispatcher, memory_bytes: int) -> int:
+async def until_at_barrier(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> int:
     """Wait until the body has its memory and waits for Go.  Returns what the page stream has carried."""
-    timeout_s = BARRIER_TIMEOUT_S + memory_bytes / SLOWEST_BYTES_PER_S
-    ready = await home.request.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
+    ready = await home.request.cancellation.during(while_served(session, dispatcher.answer(AtBarrier)))
     return ready.streamed_bytes

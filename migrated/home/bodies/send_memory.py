@@ -18,13 +18,12 @@ from migrated.home.state import HomeState, HostSession
 from migrated.images.image import images_of
 from migrated.linux.fork_child import Child, fork_child
 from migrated.memory.last_pass import LastPass
+from migrated.probe.progress import STALL_S, unless_stalled
 from migrated.wire.fault_points import fault_point_blocking
 from migrated.wire.messages import Hello, ImageFiles
 from migrated.wire.tls_streams import dial, join
 from omprotocol.errors import MosixError
-from omprotocol.timeouts import scaled
 
-PAGES_TIMEOUT_S = scaled(120.0)
 _PART_BYTES = 64 << 10
 
 
@@ -49,7 +48,8 @@ class ToPageStream:
         for path in images_of(request.images_dir, "pages-"):
             with path.open("rb") as image:
                 while data := image.read(_PART_BYTES):
-                    await self.session.link.send(ImageFiles({path.name: data}, are_complete=False))
+                    async with unless_stalled():
+                        await self.session.link.send(ImageFiles({path.name: data}, are_complete=False))
             path.write_bytes(b"")  # sent with the other images: the file must exist even if it is empty
 
 
@@ -67,7 +67,7 @@ class ToPageServer:
             request.page_server_fd = ours.fileno()
             await run()
             ours.close()
-            if await pages.wait(PAGES_TIMEOUT_S) != 0:
+            if await pages.wait(STALL_S) != 0:
                 raise MosixError(
                     "pages-lost",
                     f"The memory of process {self.home.pid} did not reach the other node; it goes on at home.",

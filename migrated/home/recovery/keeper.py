@@ -105,7 +105,7 @@ class PointKeeper:
         home = self._home
         if not home.is_waiting:
             self._waiting_since_s = math.inf
-            if not self._link.is_closed:
+            if not (self._link.is_closed or self.dispatcher.is_stuck):
                 self._has_checked = self._has_told = False
         else:
             self._waiting_since_s = min(self._waiting_since_s, now())
@@ -114,6 +114,8 @@ class PointKeeper:
     def _is_host_lost(self, silent_s: float) -> bool:
         home = self._home
         if home.lease.answered_at_s <= home.points.young_until_s and home.lease.certainly_stopped(now()):
+            return True
+        if self.dispatcher.is_stuck:
             return True
         patience_s = home.points.terms.patience_s(certain_after_s(home.spec.lease_s))
         return self.dispatcher.lost.is_set() or silent_s >= patience_s or home.lease.certainly_gone(now())

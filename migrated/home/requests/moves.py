@@ -114,7 +114,7 @@ class HomeMoves:
             report = await self._carry_out(request, progress, is_recall=is_recall)
         except MosixError:
             is_return = isinstance(request, HomeRequest | RejoinRequest)
-            if not is_return or (recovered := await self._recover_for_recall(progress)) is None:
+            if not is_return or (recovered := await self._recover_instead(progress)) is None:
                 raise
             report = recovered
         finally:
@@ -122,12 +122,18 @@ class HomeMoves:
         self._home.failed_recalls.clear()
         return report
 
-    async def _recover_for_recall(self, progress: ReportProgress) -> MoveReport | None:
-        """A job whose recall has failed may come home from its point.  If that is refused, its body lives on."""
-        home, session = self._home, self._home.session
+    async def _recover_instead(self, progress: ReportProgress) -> MoveReport | None:
+        """A job whose recall has failed, or whose host is stuck, may come home from its point.
+
+        If that is refused, its body lives on.
+        """
+        home, session, dispatcher = self._home, self._home.session, self._dispatcher
+        if dispatcher is not None:
+            await dispatcher.until_resumed()
+        must_leave = (home.failed_recalls and not home.is_waiting) or (dispatcher is not None and dispatcher.is_stuck)
         has_point = home.points.point is not None and not home.points.needs_consent
-        has_body = home.is_away and not (home.is_waiting or self.has_body_ended)
-        if not (home.failed_recalls and has_point and has_body) or session is None or session.link.is_closed:
+        has_body = home.is_away and not self.has_body_ended
+        if not (must_leave and has_point and has_body) or session is None or session.link.is_closed:
             return None
         home.is_given_up = True
         try:
@@ -239,7 +245,7 @@ class HomeMoves:
             return True  # the move home says what is the matter
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_ANSWER_S):
-                if not home.is_waiting:
+                if not (home.is_waiting or dispatcher.is_stuck):
                     await home.session.link.delivered()
                     return not home.session.link.is_closed
         return False

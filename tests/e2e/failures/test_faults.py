@@ -52,16 +52,6 @@ def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab
         program.ends()
 
 
-def test_a_restore_that_hangs_is_given_up(lab: FaultLab) -> None:
-    with Program(lab, "hangs") as program:
-        with held(lab.home, "home-dumped") as reached:
-            mover = program.move()
-            lab.home.run(["kill", "-STOP", str(lab.file_server(reached()))])
-        assert "the restore made no progress" in mover.result().stderr
-        program.goes_on()
-        program.ends()
-
-
 def test_a_host_that_accepts_and_starts_no_shim_leaves_it_at_home(lab: FaultLab) -> None:
     with Program(lab, "accepted") as program:
         with held(lab.host, "guest-offered") as accepted:

@@ -1,4 +1,4 @@
-"""The home dispatcher over real sockets: cancelled orders and the silence timeout."""
+"""The home dispatcher over real sockets: cancelled orders and a host that stalls."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from migrated.home.fence import JobFence
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState, HostSession
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
+from migrated.probe.progress import Stalled
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseGranted, LeaseRequest, Pages, Resume, Resumed
@@ -64,18 +65,20 @@ async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim:
     ours.close()
 
 
-async def test_a_new_silence_timeout_applies_to_the_receive_in_progress(shim: HomeState) -> None:
+async def test_only_heartbeats_extend_the_wait_for_an_answer(shim: HomeState) -> None:
     ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
     dispatcher = HomeDispatcher(shim, session_on(ours))
-    dispatcher.silence_timeout_s = 0.1
     reading = asyncio.create_task(dispatcher.run())
-    await asyncio.sleep(0)
-    dispatcher.silence_timeout_s = None
-    await asyncio.sleep(0.2)
-    assert not dispatcher.lost.is_set()
-    dispatcher.silence_timeout_s = 0.05
+    waiting = asyncio.create_task(dispatcher.answer(Pages, 0.2))
+    for _ in range(50):
+        await theirs.send(LeaseRequest(number=0))
+        await asyncio.sleep(0.01)
+    assert not waiting.done()
     async with asyncio.timeout(TIMEOUT_S):
-        await reading
-    assert dispatcher.why_lost == "no sign of life for 0.05 s"
+        while not waiting.done():
+            await theirs.send(LeaseRequest(number=1))
+            await asyncio.sleep(0.01)
+    assert isinstance(waiting.exception(), Stalled)
     theirs.close()
+    await reading
     ours.close()

@@ -23,7 +23,7 @@ class Recorded:
         pack(message)
         self.messages.append(message)
 
-    async def next_answer(self, timeout_s: float) -> Any:
+    async def next_answer(self, also: object) -> Any:
         return self.messages.pop(0)
 
 
@@ -36,6 +36,6 @@ def test_images_arrive_unchanged(sizes: list[int]) -> None:
         await send_images(link, images)  # type: ignore[arg-type]
         assert [one.are_complete for one in link.messages if isinstance(one, ImageFiles)][-1]
         await link.send(Dumped(keys={}, unread={}, offsets={}))
-        return (await receive_dumped(link, 1.0))[1]  # type: ignore[arg-type]
+        return (await receive_dumped(link, int))[1]  # type: ignore[arg-type]
 
     assert asyncio.run(carry()) == images
