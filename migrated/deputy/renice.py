@@ -18,6 +18,7 @@ from migrated.core.errors import ProcessGone
 from migrated.linux.fork_child import fork_child
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.sched_attributes import SchedulerSettings
+from migrated.probe.status import state_of
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.fd_state import read_limits
 from omprotocol.timeouts import scaled
@@ -36,8 +37,14 @@ class SettingsWatch:
         self._known = self._read()
 
     def changes(self) -> dict[int, SchedulerSettings]:
-        """The changes since the last call, by PID."""
+        """The changes since the last call, by PID.
+
+        Those of a deputy in a ptrace stop are left for later: they may be a restore's, which an abort takes back.
+        """
         before, self._known = self._known, self._read()
+        for pid, now in self._known.items():
+            if before.get(pid, now) != now and state_of(pid) == "t":
+                self._known[pid] = before[pid]
         return {pid: _changed(before[pid], now) for pid, now in self._known.items() if before.get(pid, now) != now}
 
     def _read(self) -> dict[int, SchedulerSettings]:

@@ -92,7 +92,6 @@ class PlannedReturn:
         home.request.cancellation.check()
         home.step(State.HOME)
         await home.at("home-home")
-        sync_attributes(list(self.deputies), self.back.captured.attributes)
 
         def last_step() -> None:
             if is_failing(home.run_dir, f"home-last-step-{home.pid}"):
@@ -101,6 +100,7 @@ class PlannedReturn:
                 side.configure()
             for side in sides:
                 side.requeue()
+            sync_attributes(list(self.deputies), self.back.captured.attributes)
 
         def before_running() -> None:
             trace_returned(home, living)

@@ -14,6 +14,7 @@ from collections.abc import Container, Iterable
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.inject_fd import inject_descriptor
+from migrated.inplace.fd_diff import PATH_KINDS
 from migrated.inplace.restore_event_fds import join_sets, leave_sets
 from migrated.inplace.restore_state import set_cloexec
 from migrated.linux.syscalls import copy_descriptor
@@ -60,6 +61,12 @@ class DescriptorBackup:
         """Returns the shim's descriptor of the deputy's working directory, which is valid until the end."""
         self._held.callback(os.close, ours := os.open(f"/proc/{self._deputy.pid}/cwd", os.O_PATH | os.O_CLOEXEC))
         return ours
+
+    def withhold(self, allowed: Container[str]) -> None:
+        """Have `put_back` leave out the files, directories and devices whose paths are not among `allowed`."""
+        for one in [self._files[number] for number in self._copies]:
+            if one.kind in PATH_KINDS and one.link not in allowed:
+                del self._files[one.fd], self._copies[one.fd]
 
     def put_back(self, main: Tracee) -> None:
         """Give the deputy the descriptors that it had.  `main`: its prepared main thread.

@@ -20,7 +20,7 @@ from omprotocol.reason import Reason
 
 AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
 """The flags that cannot be changed after open(2)."""
-_PATH_KINDS = frozenset({"file", "directory", "device"})
+PATH_KINDS = frozenset({"file", "directory", "device"})
 # A directory offset from the body is valid at home, because MFS passes offsets through unchanged.
 SEEKABLE_KINDS = frozenset({"file", "directory"})
 
@@ -70,7 +70,7 @@ def plan_descriptors(
     for entry in (one for one in body if one.fd not in given):
         if entry.twin != entry.fd and entry.twin in sources:
             _plan_duplicate(plan, at_home, entry, sources[entry.twin])
-        elif entry.kind in _PATH_KINDS:
+        elif entry.kind in PATH_KINDS:
             sources[entry.fd] = _plan_file(plan, at_home, entry)
         elif entry.kind == "anonymous":
             sources[entry.fd] = _plan_event_fd(plan, at_home.get(entry.fd), entry, wanted)

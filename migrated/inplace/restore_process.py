@@ -75,6 +75,7 @@ from migrated.mfs.server.open_fd_access import Use, open_served, served_files
 from migrated.probe.fds import SET
 from migrated.probe.maps import Mapping, read_layout, read_mappings, read_threads, without
 from migrated.probe.paths import read_path
+from migrated.ptrace.capabilities import ThreadCredentials, credentials_of
 from migrated.ptrace.fd_state import ALL_NUMBERS, CREATION_FLAGS, is_same_open_file, read_limits, read_open_files
 from migrated.ptrace.guard_regions import set_guards
 from migrated.ptrace.madvise import restore_mlocks
@@ -140,6 +141,7 @@ class InPlaceRestore:
         self._at_home: list[OpenFile] = []
         self._backup: DescriptorBackup | None = None
         self._names: Names | None = None
+        self._has_lost_rights = False
         self._undo = UndoSteps(pid)
         self._file_server = file_server
         self._patience_s = CALL_TIMEOUT_S if file_server is None else _LEASE_S
@@ -377,6 +379,7 @@ class InPlaceRestore:
                 self._backup.keep_offset(entry)
             leave_sets(main, self._epoll_sets, {*plan.replaced, *self._injected})
             for tracee in self._tracees:
+                self._undo.add(os.setpriority, os.PRIO_PROCESS, tracee.tid, os.getpriority(os.PRIO_PROCESS, tracee.tid))
                 restore_thread_state(tracee, threads[tracee.tid], scratch)
             restore_descriptors(main, self._state, plan, scratch, self._reopen, self._patience_s)
             restore_process_state(main, self._state, scratch)
@@ -420,11 +423,15 @@ class InPlaceRestore:
         path, ours = self._state.cwd, self._mapped.get(self._state.cwd)
         is_elsewhere = read_path(f"/proc/{self.pid}/cwd") != path
         if ours is not None or (is_elsewhere and os.path.isdir(f"/proc/{self.pid}/root{path}")):
-            self._undo.add(self._enter, self._backup.keep_directory())
+            self._undo.add(self._go_back_to, self._backup.keep_directory())
             if ours is None:
                 call_with_path(self.held, self._deputy.stack, Call.CHDIR, path)
             else:
                 self._enter(ours)
+
+    def _go_back_to(self, directory: int) -> None:
+        if not self._has_lost_rights:
+            self._enter(directory)
 
     def _enter(self, directory: int) -> None:
         """Make the shim's descriptor `directory` the working directory."""
@@ -482,9 +489,17 @@ class InPlaceRestore:
         with self._as_restore_failure():
             self._undo.add(set_death_signal, main, read_death_signal(main, scratch))
             self._undo.add(put_back_limits, main, read_limits(self.pid), scratch)
+            self._undo.add(self._withhold_unless, credentials_of(self.pid, 0))
             self._room.restore_limit(main)
             restore_credentials(self._tracees, self._state, scratch)
             main.move_site()
+
+    def _withhold_unless(self, former: ThreadCredentials) -> None:
+        """Under other credentials, the deputy must not get back what the body has left before it took those."""
+        assert self._backup is not None
+        if credentials_of(self.pid, 0) != former:
+            self._has_lost_rights = True
+            self._backup.withhold({entry.link for entry in self._state.files})
 
     def end_deputy(self) -> None:
         """Step 5 of `finish`: remove the deputy's descriptors and pages, and set registers and signal masks."""

@@ -24,6 +24,7 @@ from migrated.deputy import fanotify
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
 from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.renice import SettingsWatch
 from migrated.deputy.taken_locks import TakenLock
 from migrated.inplace.restore_process import InPlaceRestore
 from migrated.probe.maps import read_mappings, read_status
@@ -143,6 +144,31 @@ def test_an_abort_ends_new_threads_and_gives_locks_back(pairs: list[Pair], tmp_p
         restore.abort()
         assert seen(pair.pid) == before
         assert [(one.start, one.end) for one in read_file_locks(os.getpid()) if one.fd == taken.fd] == [(0, TO_THE_END)]
+
+
+def test_a_deputy_that_has_dropped_root_does_not_get_its_closed_files_back(pairs: list[Pair]) -> None:
+    pairs.append(pair := Pair(alone=False))
+    deputy, spare = pair.make_deputy(), pair.tell("spare")
+    pair.tell("os.close(spare), os.chdir('/usr'), os.setresuid(1000, 1000, 1000)")
+    state, pages = pair.capture()
+    up_to_the_last_step(restore := InPlaceRestore(pair.pid, deputy, state))
+    restore.abort()
+    assert spare not in os.listdir(f"/proc/{pair.pid}/fd")
+    assert os.readlink(f"/proc/{pair.pid}/cwd") == "/usr"
+    come_home(InPlaceRestore(pair.pid, deputy, state), pages)
+    assert pair.tell("os.getresuid()") == "(1000, 1000, 1000)"
+
+
+def test_the_settings_of_an_aborted_restore_are_not_sent_to_the_body(pairs: list[Pair]) -> None:
+    pairs.append(pair := Pair(alone=False))
+    deputy = pair.make_deputy()
+    pair.tell("os.nice(1), resource.setrlimit(resource.RLIMIT_NOFILE, (99, resource.getrlimit(7)[1]))")
+    (state, _), watch = pair.capture(), SettingsWatch(lambda: [pair.pid])
+    up_to_the_last_step(restore := InPlaceRestore(pair.pid, deputy, state))
+    assert watch.changes() == {}
+    restore.abort()
+    assert forwarded(deputy) == []
+    assert watch.changes() == {}
 
 
 def with_new_file(pair: Pair, path: Path) -> tuple[Deputy, BodyState, Pages]:
