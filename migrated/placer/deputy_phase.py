@@ -99,7 +99,8 @@ class DeputyPhase:
 
         async def restore() -> MoveReport:
             async with self._session.pages_lock:
-                return await self._moves.carry_out(RejoinRequest(), progress, is_recall=True)
+                pass  # a point of this job is not broken off, since the host would go on using the port
+            return await self._moves.carry_out(RejoinRequest(), progress, is_recall=True)
 
         restoring = asyncio.create_task(restore(), name="return")
         try:

@@ -220,6 +220,11 @@ class HomeMoves:
                 self._home.request.is_undumpable = False
 
     async def _in_place(self, progress: ReportProgress) -> MoveReport:
+        """One attempt.  Other placed jobs get the port for pages in between: the obstacle may be waiting for them."""
+        async with contextlib.nullcontext() if self._home.session is None else self._home.session.pages_lock:
+            return await self._restore_in_place(progress)
+
+    async def _restore_in_place(self, progress: ReportProgress) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()
         with DeputyMemory(home.originals.inherited) as memory:
             async with resuming_on_failure(dispatcher):
