@@ -21,7 +21,7 @@ from dataclasses import dataclass
 import msgspec
 
 from migrated.core.commit_states import State
-from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.errors import InPlaceRestoreFailed, MoveStalled
 from migrated.core.page_runs import Run
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
@@ -53,7 +53,6 @@ from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-CAPTURE_TIMEOUT_S = scaled(30.0)
 OUTPUT_TIMEOUT_S = scaled(0.5)
 """How long to wait for slow readers of the body's output.  After that their pipes are enlarged, permanently."""
 _UNCHECKED_BYTES = 128 << 20
@@ -159,9 +158,7 @@ async def migrate_back(
     except BaseException as failure:
         await _stay_away(home, dispatcher)
         if isinstance(failure, TimeoutError):
-            raise MosixError(
-                "timeout", f"The guest's node took too long; process {home.pid} goes on there.", 5
-            ) from None
+            raise MoveStalled(home.pid, "to its home", failure, f"at node {session.node}") from None
         if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
             raise NotInPlace(home.pid, [WhyNotBack.RESTORE_FAILED(error=failure.why)]) from failure
         raise
@@ -185,7 +182,7 @@ async def capture(
     is_for_point = attachments is None
     session.link.post(Capture(is_for_point, is_for_recall=home.is_recalled and not is_for_point))
     checked_bytes = session.link.bytes_received
-    while not isinstance(answer := await dispatcher.next_answer(CAPTURE_TIMEOUT_S), Captured):
+    while not isinstance(answer := await dispatcher.next_answer(), Captured):
         if isinstance(answer, AttachmentData) and attachments is not None:
             attachments.write(answer)
         if session.link.bytes_received > checked_bytes + _UNCHECKED_BYTES:
