@@ -40,7 +40,6 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.member import Member, MemberState, Timings
-from omdiscd.doctor.ports import PortTests
 from omdiscd.doctor.service import Doctor
 from omdiscd.following.service import Following
 from omdiscd.io import logs
@@ -135,6 +134,7 @@ class Daemon:
         self.control = ControlServer(paths.control_socket, self.verbs, admin_group_id())
         context = server_context(self.node.identity)
         self.peers = PeerServer(network.address or ANY_ADDRESS, network.peer_port, context, self.peer_verbs)
+        serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
         self.services: list[Service] = [
             remembering := Remembering(self.node, self.discovery, key, self._restart),
             Roaming(self.node, settings, reread, self._restart),
@@ -145,7 +145,9 @@ class Daemon:
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
             refused := RefusedUsers(self.node, migration.refusal_of_user),
-            closed := ClosedPorts(self.node, migration.guest_ports),
+            closed := ClosedPorts(
+                self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs
+            ),
             directory := NodeDirectory(self.node, migration, migration.obstacle_to_any, recorder, refused, closed),
             Inviting(self.node, settings, migration.guest_ports),
             joining := Joining(self.node, settings, Restart(reread, self._restart)),
@@ -181,17 +183,13 @@ class Daemon:
         self.services.append(placed_use := PlacedUse(self.node, migration))
         administration.service.processes.placed_use = placed_use.on_hosts
         administration.service.processes.paused = migration.holds.pids
-        serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
-        ports = PortTests(
-            self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs
-        )
         admin = administration.service
         self.services.append(
             Doctor(
                 self.node,
                 self.membership,
                 migration,
-                ports,
+                closed,
                 settings,
                 reread,
                 lambda: admin.settings,

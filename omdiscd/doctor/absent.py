@@ -9,8 +9,8 @@ from omdiscd.cluster.node import ThisNode
 from omdiscd.configuration.config import NetworkSection
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.overhearing import Overheard
-from omdiscd.doctor.ports import CONNECT_S
 from omdiscd.io.interfaces import Interface
+from omdiscd.services.closed_ports import ANSWER_S
 from omprotocol import peer
 from omprotocol.errors import MosixError
 
@@ -24,7 +24,7 @@ async def check_absent(own: ThisNode, node: int, address: str) -> Finding:
     """
     network = own.config.network
     try:
-        await peer.call(address, network.peer_port, own.identity, node, "ping", timeout_s=CONNECT_S)
+        await peer.call(address, network.peer_port, own.identity, node, "ping", timeout_s=ANSWER_S)
     except MosixError as error:
         if any(cause.code == peer.OTHER_KEY.code for cause in error.causes):
             return Finding("key", "failed", f"it has another cluster key; {_JOIN}")

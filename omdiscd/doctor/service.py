@@ -30,11 +30,11 @@ from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import check_machine
 from omdiscd.doctor.overhearing import overhear
 from omdiscd.doctor.people import check_people
-from omdiscd.doctor.ports import CONNECT_VERB, PortTests, Tried, checked
 from omdiscd.io.interfaces import interface_names, present_interfaces
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.user_names import ordinary_users
 from omdiscd.migration.service import Migration
+from omdiscd.services.closed_ports import ClosedPorts, Tried
 from omprotocol.errors import MosixError, PeerUnreachable, unknown_node
 from omprotocol.timeouts import scaled
 
@@ -53,9 +53,9 @@ OVERHEARING_MAX_S = 30.0
 
 
 class Probed(msgspec.Struct):
-    """Another node's answer to a probe: the paths on which it heard us, its accounts, and our test of its ports.
+    """Another node's answer to a probe: the paths on which it heard us, its accounts, and its test of our ports.
 
-    `untried` is why it could not request that test, or empty.  `accepted`: its `accept_other_accounts`.
+    `untried` is why it could not make that test, or empty.  `accepted`: its `accept_other_accounts`.
     `times_s`: its time of day when it got the probe, and when it answered.
     """
 
@@ -77,7 +77,7 @@ class Doctor:
         node: ThisNode,
         membership: Membership,
         migration: Migration,
-        ports: PortTests,
+        ports: ClosedPorts,
         settings: DaemonSettings,
         reread: Callable[[], DaemonSettings],
         switches: Callable[[], AdminSettings] = AdminSettings,
@@ -98,7 +98,6 @@ class Doctor:
         """Add the verbs."""
         verbs.add("doctor", self._doctor, "anyone")
         peer_verbs.add(PROBE_VERB, self._probe)
-        peer_verbs.add(CONNECT_VERB, self._ports.connect)
 
     async def run(self) -> None:
         """Do nothing: this service has no background work."""
@@ -216,13 +215,11 @@ class Doctor:
         began = time.monotonic()
         await self._send_beacons(member.node)
         asked_s = time.time()
-        probed = checked(await self._node.call_peer(member.node, PROBE_VERB, {}, 2 * PEER_TIMEOUT_S), Probed)
+        probed = _as_probed(await self._node.call_peer(member.node, PROBE_VERB, {}, 2 * PEER_TIMEOUT_S))
         clocks = verdicts.clocks((asked_s, time.time()), probed.times_s)
         heard = self._membership.paths_heard(member.node, began)
-        here = await self._ports.tried_by(member.node)
-        untried = []
-        if probed.untried and not any(error for _, error in here):
-            untried.append(f"its ports for guests could not be tried: {probed.untried}")
+        there = await self._ports.try_ports(member.node, is_thorough=True)
+        untried = [f"it could not try the ports of this node: {probed.untried}"] if probed.untried else []
         network, theirs = self._node.config.network, self._node.profile_of(member.node)
         accepts_all = theirs is not None and theirs.accepts_other_accounts
         return [
@@ -230,7 +227,7 @@ class Doctor:
             check_people(member.node, probed.same_people, users, probed.users),
             clocks,
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
-            *verdicts.streams(dict(probed.tried), dict(here), untried),
+            *verdicts.streams(dict(there), dict(probed.tried), untried),
         ]
 
     @property
@@ -242,7 +239,7 @@ class Doctor:
         heard = self._membership.paths_heard(peer.node, time.monotonic() - BEACONS_AGO_S)
         await self._send_beacons(peer.node)
         try:
-            tried, untried = await self._ports.tried_by(peer.node), ""
+            tried, untried = await self._ports.try_ports(peer.node, is_thorough=True), ""
         except MosixError as error:
             tried, untried = [], error.message
         users = await asyncio.to_thread(_ordinary_users)
@@ -257,6 +254,13 @@ class Doctor:
         for _ in range(BEACONS):
             self._membership.announce_on_every_path(node)
             await asyncio.sleep(BEACON_S)
+
+
+def _as_probed(answer: object) -> Probed:
+    try:
+        return msgspec.convert(answer, Probed)
+    except msgspec.ValidationError as error:
+        raise MosixError("bad-request", f"The other node's check is not understood: {error}.") from None
 
 
 def _ordinary_users() -> verdicts.UserNames:
