@@ -147,6 +147,8 @@ def close_session(home: HomeState, session: HostSession) -> None:
 
     A standing link and its file server go on for the other jobs.
     """
+    if session.undo is not None:
+        session.undo.holds.end(session.job)
     session.fence.close()
     if session.is_standing:
         session.link.close()

@@ -60,6 +60,8 @@ _COMPILATION_POLL_S: Final = 1.0
 """The placer wakes up at this beat anyway."""
 _CLOSED_S: Final = 0.5
 """A body that closes a pipe is usually exiting.  If it still runs after this time, the deputy must close its copy."""
+_LOGGING_S: Final = 2.0
+"""The age from which a job with a common log gets points, so that its lines appear."""
 _LONG_CPU_S, _LONG_S = 1.0, 10.0
 """A job that has used this much, or is this old, gets the usual deputy.  A compilation gets it for its second point."""
 _LAST_OUTPUT_S: Final = scaled(2.0)
@@ -259,7 +261,8 @@ class HeldSupervisor:
             is_long = now() > self._began + min(home.points.terms.interval_s, UNPROTECTED_S)
         else:
             is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
-        if is_long or home.recall_needed.is_set():
+        needs_points = home.points.has_common_log and now() > self._began + _LOGGING_S
+        if is_long or needs_points or home.recall_needed.is_set():
             self.need_deputy()
         if self._has_told != home.lease.certainly_stopped(now()):
             self.wake()

@@ -13,6 +13,7 @@ from migrated.core.recovery.terms import RecoveryTerms
 _FIXED_S: Final = 0.06
 _BYTES_PER_S: Final = 100e6
 _FAILURES_COUNTED: Final = 10
+_LOG_SHARE, _LEAST_BUSY = 0.1, 0.2
 
 
 def expected_cost_s(rss_bytes: int) -> float:
@@ -29,6 +30,7 @@ class PointSchedule:
         self._cost_s = cost_s
         self._allowed_s = now_s + cost_s / terms.share
         self._quiet_since_s = self._holds_from_s = now_s
+        self._postponed_s = now_s
         self._failures = 0
         self._arrived_s: float | None = now_s
         """None once a point has been taken."""
@@ -39,7 +41,7 @@ class PointSchedule:
         `point_s`: when the valid point was taken; None if there is none.  `is_wanted`: output is held, or a log is
         filling up.  A job without a point must first be quiet for as long as one takes, or it would void that too.
         """
-        if now_s < self._allowed_s:
+        if not self.is_allowed(now_s):
             return False
         if point_s is None:
             return now_s - self._quiet_since_s >= self._cost_s
@@ -52,17 +54,25 @@ class PointSchedule:
 
     def is_allowed(self, at_s: float) -> bool:
         """Whether a point could be due at this time."""
-        return at_s >= self._allowed_s
+        return at_s >= max(self._allowed_s, self._postponed_s)
+
+    def is_due_for_log(self, held_s: float, busy: float) -> bool:
+        """Whether to take a point beyond the share, since writes to a common log have been held for this long.
+
+        `busy`: the processors that the job uses.  One that mostly waits loses little while it is stopped.
+        """
+        is_cheap = self._cost_s * min(max(busy, _LEAST_BUSY), 1.0) <= _LOG_SHARE * self._terms.hold_s
+        return held_s >= self._terms.hold_s and not self._failures and is_cheap
 
     def postpone(self, until_s: float) -> None:
-        """Take no point before this time."""
-        self._allowed_s = max(self._allowed_s, until_s)
+        """Take no point before this time.  It replaces that of an earlier call."""
+        self._postponed_s = until_s
 
     def expect(self, cost_s: float) -> None:
         """The job has grown since its arrival.  Its first point comes as if it had arrived with that size."""
         if self._arrived_s is not None and cost_s > self._cost_s:
             self._cost_s = cost_s
-            self.postpone(self._arrived_s + cost_s / self._terms.share)
+            self._allowed_s = max(self._allowed_s, self._arrived_s + cost_s / self._terms.share)
 
     def may_hold(self, now_s: float) -> bool:
         """Whether output may be held now."""

@@ -29,7 +29,7 @@ from migrated.mfs.server.undo.control import UndoControl
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Data
 from migrated.wire.message_link import MessageLink
-from migrated.wire.messages import BodyAsleep, Message, WatchSleep
+from migrated.wire.messages import BodyAsleep, Message, UsageReport, WatchSleep
 from omprotocol.reason import NO_REASON, Reason
 
 _AWAKE_S: Final = 0.05
@@ -48,13 +48,20 @@ class PendingPoint:
 
 @dataclass
 class _Stay:
-    """One stay on a host.  `job`: the number by which the file server knows it."""
+    """One stay on a host.  `job`: the file server's number for it.  `busy`: the processors that it uses."""
 
     link: MessageLink
     undo: UndoControl
     job: int
     schedule: PointSchedule
+    began_s: float
     is_confirmed: bool = False
+    busy: float = 1.0
+
+    @property
+    def held_since_s(self) -> float:
+        """When the oldest of the writes was made that the file server holds; 0 if there is none."""
+        return self.undo.holds.held_since[self.job]
 
 
 class PointLedger:
@@ -82,10 +89,11 @@ class PointLedger:
         """The body is about to run at the other end of `link`.  For a `first` point, the undo log must have begun."""
         self.leave(WhyLost.NO_POINT_YET())
         self.tasks = TaskLog()
-        self._stay = _Stay(link, undo, job, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)))
+        self._stay = _Stay(link, undo, job, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)), now())
         link.on_post = partial(self._sent, link)
         if first is not None:
             self._validity.begin(first, now())
+            self._allow_holds()
         else:
             undo.end(job)
 
@@ -160,6 +168,10 @@ class PointLedger:
         if schedule is None:
             return False
         is_wanted = point is not None and (self._held.wants_point(now()) or point.is_filling_up or self.is_inexact)
+        if point is not None and self._stay is not None and (since_s := self._stay.held_since_s):
+            if schedule.is_due_for_log(now() - since_s, self._stay.busy):
+                return True
+            is_wanted = True
         is_wanted |= self.tasks.wants_point(now(), schedule.cost_s)
         return schedule.is_due(now(), None if point is None else self.taken_s, is_wanted=is_wanted)
 
@@ -187,6 +199,7 @@ class PointLedger:
         """Call this before an effect that cannot be taken back.  Passes the held output on."""
         if self._stay is None:
             return
+        self._stay.undo.holds.end(self._stay.job)
         self._stay.schedule.note_effect(now())
         if (point := self._validity.void(why)) is not None:
             point.close()
@@ -235,7 +248,34 @@ class PointLedger:
             self._stay.schedule.note_end(now(), now() - self.taken_s)
         self._validity.begin(point, now())
         self.tasks.begin()
+        self._allow_holds()
         self._release()
+
+    # Common logs.
+
+    @property
+    def has_common_log(self) -> bool:
+        """Whether the job has written to a file that other processes read or write meanwhile."""
+        return (stay := self._stay) is not None and stay.undo.holds.logged_at[stay.job] > stay.began_s
+
+    def follow_logs(self, answered_at_s: float, usage: UsageReport) -> None:
+        """Call this often while the host is in touch.  `answered_at_s`: when it was last heard.
+
+        As for output, only the host's answer ends a hold.
+        """
+        if (stay := self._stay) is None:
+            return
+        if self.has_common_log:
+            stay.schedule.postpone(stay.began_s)
+            stay.schedule.expect(expected_cost_s(usage.tree_bytes))
+            cpu_s = usage.cpu_s + sum(used_s for used_s, _ in usage.members.values())
+            stay.busy = cpu_s / (now() - stay.began_s)
+        if stay.held_since_s and answered_at_s > stay.held_since_s + self.terms.hold_s and not self.is_due():
+            stay.undo.holds.release(stay.job)
+
+    def _allow_holds(self) -> None:
+        if (stay := self._stay) is not None and self.terms.hold_s > 0 and not self.terms.may_be_inexact:
+            stay.undo.holds.allowed_at[stay.job] = now()
 
     # A recovery.
 
@@ -280,6 +320,8 @@ class PointLedger:
         if (point := self.point) is not None:
             treatment = point.review(message, treatment)
         if treatment is Treatment.PASS:
+            if message.is_observable and self._sealed is None:
+                self._stay.undo.holds.release(self._stay.job)
             return False
         if treatment is Treatment.HOLD and self._hold(message, deliver):
             return True
@@ -292,6 +334,7 @@ class PointLedger:
             return
         if (treatment := treatment_to_body(message, self._relays)) is Treatment.PASS:
             return
+        self._stay.undo.holds.told_at[self._stay.job] = now()
         if self._pending is not None:
             self._pending.why_spoiled = _reason(treatment, WhyLost.VOID_INPUT)
         if held_s := self._held.note_input(now()):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.shared_descriptions import SharedOffset
@@ -15,9 +16,10 @@ class ServedFile:
     `log` is set if the offset is shared with processes at home (see shared_descriptions).
     `is_inherited` means that `fd` is the very description that processes at home have (see inherited_files).
     On a standing connection, `job` is the number of the job that has opened or locked it, or 0 (see job_files).
+    `divert`, if set, is called instead of pwritev2(2) (see undo/held_writes).
     """
 
-    __slots__ = ("fd", "is_inherited", "is_restored", "job", "late_error", "log", "node")
+    __slots__ = ("divert", "fd", "is_inherited", "is_restored", "job", "late_error", "log", "node")
 
     def __init__(self, fd: int, node: Inode) -> None:
         self.fd = fd
@@ -25,6 +27,7 @@ class ServedFile:
         self.is_restored = self.is_inherited = False
         self.job = self.late_error = 0
         self.log: SharedOffset | None = None
+        self.divert: Callable[[int, memoryview, int, int], int] | None = None
 
     def continues_log(self, offset: int) -> bool:
         """Whether a write at `offset` goes to the shared offset instead. Raises OSError."""
@@ -35,10 +38,11 @@ class ServedFile:
 
         A sequential write to a shared log goes to the shared offset instead.
         """
-        if self.log is None or not self.continues_log(offset):
-            return os.pwritev(self.fd, [data], offset, how)
-        count = os.pwritev(self.log.fd, [data], -1, how)
-        self.log.next_offset = offset + count
+        log = self.log if self.continues_log(offset) else None
+        fd, at = (self.fd, offset) if log is None else (log.fd, -1)
+        count = os.pwritev(fd, [data], at, how) if self.divert is None else self.divert(fd, data, at, how)
+        if log is not None:
+            log.next_offset = offset + count
         return count
 
     def raise_late_error(self) -> None:

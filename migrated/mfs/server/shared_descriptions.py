@@ -98,6 +98,8 @@ class SharedDescription(SharedOffset):
         self.is_tmpfile = is_tmpfile(f"/proc/self/fd/{fd}")
         self.is_recreated = False
         """In a file server: whether the tmpfile has been recreated for the host's kernel."""
+        self.has_other_users = False
+        """Whether a process that is no ancestor of the tree had the file open when the tree left home."""
         self._directory, self._name = os.path.split(os.readlink(f"/proc/self/fd/{fd}"))
 
     def is_log_with(self, flags: int) -> bool:
@@ -125,18 +127,19 @@ class SharedDescriptions:
     """The shared descriptions of one process tree, in memory that the home shim shares with its file servers."""
 
     def __init__(self) -> None:
-        cells = memoryview(mmap.mmap(-1, 2 * 8 * FILES_MAX)).cast("q")
-        self._fds, self._offsets = cells[:FILES_MAX], cells[FILES_MAX:]  # the shim's descriptors; 0 for none
+        cells = memoryview(mmap.mmap(-1, 3 * 8 * FILES_MAX)).cast("q")
+        self._fds, self._offsets = cells[:FILES_MAX], cells[FILES_MAX:-FILES_MAX]  # the shim's descriptors; 0 for none
+        self._has_other_users = cells[-FILES_MAX:]
         self._shim_pid = os.getpid()
         self._files: list[SharedDescription] = []
 
     def __iter__(self) -> Iterator[SharedDescription]:
         return iter(self._files)
 
-    def add(self, fd: int) -> SharedDescription:
+    def add(self, fd: int, *, has_other_users: bool = False) -> SharedDescription:
         """In the shim: add a description, up to FILES_MAX in all. Takes ownership of `fd`. Raises OSError."""
         index = len(self._files)
-        self._fds[index], self._offsets[index] = fd, NO_LOG
+        self._fds[index], self._offsets[index], self._has_other_users[index] = fd, NO_LOG, has_other_users
         self._files.append(SharedDescription(fd, self._offsets[index:]))
         return self._files[index]
 
@@ -152,4 +155,7 @@ class SharedDescriptions:
     def for_server(self) -> list[SharedDescription]:
         """In a file server that is still root: all descriptions, with duplicated descriptors. Raises OSError."""
         used = enumerate(itertools.takewhile(bool, self._fds))
-        return [SharedDescription(copy_descriptor(self._shim_pid, fd), self._offsets[index:]) for index, fd in used]
+        files = [SharedDescription(copy_descriptor(self._shim_pid, fd), self._offsets[index:]) for index, fd in used]
+        for file, has_other_users in zip(files, self._has_other_users, strict=False):
+            file.has_other_users = bool(has_other_users)
+        return files

@@ -21,6 +21,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.open_fd_access import served_files
 from migrated.mfs.server.shared_descriptions import FILES_MAX, SharedDescription, SharedDescriptions, open_in_mount_of
+from migrated.mfs.server.undo.other_users import with_ancestors
 from migrated.probe.fds import Descriptor, external_file
 from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.tree import Survey
@@ -73,12 +74,14 @@ class SharedFiles(SharedDescriptions):
             raise self._refusal(f"more than {FILES_MAX} files")
         deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
         locks = {(pid, lock.fd) for pid in pids for lock in read_file_locks(pid)} if shared_by_key or deleted else set()
+        waiting = with_ancestors([self._pid]) if shared_by_key else set()  # a shell keeps its script's output open
         for pid, entry in shared_by_key.values():
+            is_used = any(holder not in waiting for holder, _ in others.get(entry.target, ()))
             if is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
-                file = self.add(copy_descriptor(pid, entry.fd))
+                file = self.add(copy_descriptor(pid, entry.fd), has_other_users=is_used)
                 file.next_offset = entry.position if file.is_at_end() else None
             else:  # a duplicate would keep the locks after the tree has closed the file
-                self.add(os.open(_link(entry.fd, pid), os.O_PATH))
+                self.add(os.open(_link(entry.fd, pid), os.O_PATH), has_other_users=is_used)
         self._taken = len(self._files)
         for key in self._staying(deleted, {identity(_link(fd, pid)) for pid, fd in locks}, user):
             self.add(os.open(deleted[key], os.O_PATH))

@@ -217,6 +217,23 @@ def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -
         assert said[3] in lab.home.run(["mps", "--recovery"], user="om").stderr
 
 
+def test_a_job_whose_log_is_followed_is_recovered_exactly(lab: PlacedLab) -> None:
+    script = ": > waits; i=0; until test -e go; do echo $i; i=$((i + 1)); sleep 0.05; done; echo $i lines"
+    with placed(lab, script, redirect="> log") as job:
+        log, sizes = job.directory / "log", [0]
+
+        def has_come_at_once() -> bool:
+            sizes.append(len(log.read_text().splitlines()))
+            return sizes[-2:-1] * 4 == sizes[-5:-1] and sizes[-1] > sizes[-2] + 20
+
+        lab.home.wait_for(has_come_at_once, "the lines that were held for a point")
+        end_standing_jail(lab)
+        job.until_recovered()
+        assert job.finish() == (0, b"")
+        *numbers, last = log.read_text().splitlines()
+        assert (numbers, last) == ([*map(str, range(len(numbers)))], f"{len(numbers)} lines")
+
+
 def test_mostime_tells_of_a_waiting_job_and_of_kept_files(lab: PlacedLab) -> None:
     lab.wait_until_placing()
     where = lab.home.run(["mktemp", "-d"], user="om").stdout.strip()

@@ -39,6 +39,8 @@ class ChangedFile:
         self.path = b"" if is_new else path_of(fd)
         """Where an old file has to be; empty once the job has renamed or removed it."""
         self.is_seen = self.has_other_writer = self.is_input = False
+        self.is_held = False
+        """Whether all that the job has done to it are writes that are still held."""
         self.is_diagnostics = False
         """Whether it is the standard error of a compiler, whose lines may be repeated."""
         self.has_only_appended = stat.S_ISREG(status.st_mode)
@@ -54,8 +56,8 @@ class ChangedFile:
 
     @property
     def stays(self) -> bool:
-        """Whether a rollback leaves it as it is, so that the job repeats its lines there."""
-        return self.has_other_writer or (self.is_seen and self.is_diagnostics and self._has_only_lines)
+        """Whether a rollback leaves it as it is, so that the job repeats its lines there unless it `is_held`."""
+        return self.is_held or self.has_other_writer or (self.is_seen and self.is_diagnostics and self._has_only_lines)
 
     @property
     def is_spoiled(self) -> bool:
@@ -67,10 +69,15 @@ class ChangedFile:
         """A job that finds its own later lines in its input would not repeat the work that they stand for."""
         return self.has_only_appended and not self.is_input
 
+    @property
+    def was_changed(self) -> bool:
+        """Whether it is an old file that differs from the last `note_change`."""
+        return not self.is_new and version_of(os.stat(self.fd)) != self._version
+
     def check_unchanged(self) -> None:
-        """Compare an old file with the last `note_change`.  Raises CannotUndo if it `is_spoiled`."""
-        if not (self.is_new or self.has_other_writer):
-            self.has_other_writer = version_of(os.stat(self.fd)) != self._version
+        """Raises CannotUndo if it `is_spoiled`."""
+        if not self.has_other_writer and self.was_changed:
+            self.has_other_writer = True
         if self.is_spoiled:
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
 

@@ -20,6 +20,7 @@ from migrated.core.recovery.terms import SET_ASIDE_BYTES_MAX
 from migrated.mfs.protocol.cluster_paths import cluster_paths
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.undo.fence import SOLE_JOB
+from migrated.mfs.server.undo.hold_control import HoldControl
 from migrated.mfs.server.undo.job_table import UndoJobTable
 from migrated.mfs.server.undo.other_users import used_by_others
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
@@ -109,6 +110,7 @@ class UndoControl:
 
     def __init__(self, state_dir: Path, mount_point: str | None) -> None:
         self.table = UndoJobTable()
+        self.holds = HoldControl()
         self.mount_points = cluster_paths(mount_point)
         self.is_in_cluster_files = False
         self._channel, self.servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -120,16 +122,18 @@ class UndoControl:
     @property
     def for_server(self) -> set[int]:
         """The descriptors that the server needs."""
-        return {self.servers_end.fileno()} - {-1}
+        return {self.servers_end.fileno(), self.holds.servers_end.fileno()} - {-1}
 
     def forked(self) -> None:
         """Close our copies of them.  Idempotent."""
         self.servers_end.close()
+        self.holds.servers_end.close()
 
     def close(self) -> None:
         """Close all descriptors."""
         self.forked()
         self._channel.close()
+        self.holds.close()
 
     def leads_to_cluster_files(self, paths: Iterable[str]) -> bool:
         """Whether one of these absolute paths is in /mfs.  A job that has it open can change files unnoticed."""
@@ -147,7 +151,9 @@ class UndoControl:
         self.table.begin(job, diagnostics)
 
     def end(self, job: int = SOLE_JOB) -> None:
-        """Stop logging, and have the log dropped.  Idempotent."""
+        """Stop logging, and have the log dropped.  Held writes are carried out first.  Idempotent."""
+        if self.table.has(job):
+            self.holds.end(job)
         self.table.end(job)
 
     def why_void(self, job: int = SOLE_JOB) -> Reason | None:

@@ -57,13 +57,17 @@ class FileFence:
         slot = job % JOB_SLOTS
         return job <= self._by_shim[slot] or job <= self._by_server[slot]
 
+    def has_root_ended(self, job: int) -> bool:
+        """Whether the job's parent may have seen its end."""
+        return bool(pid := self._deputies[job % JOB_SLOTS]) and _has_ended(pid)
+
     def admits(self, job: int, *, changes: bool, is_roots: bool = False) -> bool:
         """In the server: whether to carry out a request.  `is_roots`: it is a change that the job's root asks for."""
         if job == UNKNOWN_JOB:
             return not (changes and self._has_cut)
         if self.is_closed(job):
             return False
-        if is_roots and (pid := self._deputies[job % JOB_SLOTS]) and _has_ended(pid):
+        if is_roots and self.has_root_ended(job):
             self.cut(job)  # for its descendants too: they would go on from a change that has not been made
             return False
         return True

@@ -228,7 +228,7 @@ class UndoLog:
     def _differences(self) -> Iterator[tuple[NotExact, ChangedFile | bytes]]:
         for file in self.files.values():
             if file.stays:
-                if not file.is_diagnostics:
+                if not (file.is_diagnostics or file.is_held):
                     yield NotExact.INEXACT_LINES, file
             elif file.is_seen:
                 yield NotExact.INEXACT_READ, file

@@ -36,7 +36,7 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
     it waits.  They do for a file that is to be `replaced` by a copy, and for a directory.  `job`: its processes at
     home.  `server`: the PID of its file server.
     """
-    uses, waiting, inodes = OtherUses(set(), set()), _with_ancestors(job), {inode for _, inode in changed}
+    uses, waiting, inodes = OtherUses(set(), set()), with_ancestors(job), {inode for _, inode in changed}
     for pid in set(all_pids()) - {server, os.getpid()}:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError, ProcessVanished):
             is_server = read_proc(pid, "comm").strip() == _FILE_SERVER
@@ -82,7 +82,8 @@ def _watched(pid: int, changed: Collection[Key], inodes: Collection[int]) -> Ite
                 yield key
 
 
-def _with_ancestors(pids: Collection[int]) -> set[int]:
+def with_ancestors(pids: Collection[int]) -> set[int]:
+    """These processes, their parents and so on."""
     found: set[int] = set()
     for pid in pids:
         with contextlib.suppress(ProcessVanished):

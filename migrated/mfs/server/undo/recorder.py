@@ -24,6 +24,7 @@ from typing import Final
 import msgspec
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
+from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import Header
@@ -32,6 +33,7 @@ from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.undo.control import PACKET_BYTES, UndoAction, UndoAnswer, UndoControl, UndoOrder
 from migrated.mfs.server.undo.fence import FENCED, SOLE_JOB, UNKNOWN_JOB, FileFence, job_of
+from migrated.mfs.server.undo.held_writes import HeldWrites
 from migrated.mfs.server.undo.inputs import Inputs
 from migrated.mfs.server.undo.kept_files import KeptFiles
 from migrated.mfs.server.undo.log import Afterwards, UndoLog
@@ -60,6 +62,7 @@ class UndoRecorder:
     def __init__(self, control: UndoControl, session: ServerSession, fence: FileFence) -> None:
         self._session, self._table, self._channel = session, control.table, control.servers_end
         self._kept = KeptFiles()
+        self._held = HeldWrites(control.holds, session, fence)
         self._logs: dict[int, UndoLog] = {}
         self._prepared: dict[int, Rollback] = {}
         self._cached = Inputs()
@@ -77,7 +80,7 @@ class UndoRecorder:
         """The jobs that have been rolled back."""
         self._open_at_point: dict[int, set[Key]] = {} if session.options.is_standing else {SOLE_JOB: set()}
         """By job.  One whose point is its exec has no entry."""
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._ends, self._check_at_s = 0, 0.0
         self._mount_points: set[tuple[Key, bytes]] = set()
         for path in map(os.fsencode, control.mount_points):
@@ -100,6 +103,8 @@ class UndoRecorder:
     def carry_out(self, header: Header, body: memoryview, perform: _Perform, *, changes: bool) -> bool:
         """Call `perform`, which returns whether the request has succeeded.  False if it is to be refused instead."""
         opcode, session = header.opcode, self._session
+        if self._held.note_request(header) and not changes:
+            self._release_before(job_of(session, header, body), header, body, changes=False)
         if not changes and (opcode not in _NOTICED or (opcode == Opcode.LOOKUP and not self._is_entry(header, body))):
             perform(header, body)
             return True
@@ -121,6 +126,13 @@ class UndoRecorder:
             elif is_done and opcode == Opcode.OPENDIR and not session.is_arriving:
                 self._attempt(job, partial(self._read_from_now, job, next(reversed(session.directories.values())).fd))
         return True
+
+    def _release_before(self, job: int, header: Header, body: memoryview, *, changes: bool) -> None:
+        for one in self._held.overtaken_by(job, header, body, changes=changes):
+            with self._lock:
+                self._abort(one)
+                self._held.release(one)
+        self._held.settle()
 
     def has_changed(self, key: Key) -> bool:
         """Whether the log of any job has this file."""
@@ -156,6 +168,7 @@ class UndoRecorder:
         self._ends = self._table.ends
         for job in [job for job in self._logs if not self._table.has(job)]:
             self._drop(job)
+        self._held.forget_ended(self._table.has)
         self._void_used()
         if (began_s := time.monotonic()) >= self._check_at_s:
             began_cpu_s = time.thread_time()
@@ -167,6 +180,8 @@ class UndoRecorder:
                 if job in self._logs and job in verified:
                     self._attempt(job, log.verify)
                 self._table.set_exact(job, is_exact=log.is_exact)
+                if job in self._logs:
+                    self._held.logs.learn(log.files.values())
             share = _STANDING_SHARE if self._session.options.is_standing else _CHECK_SHARE
             self._check_at_s = began_s + max(_CHECK_S, (time.thread_time() - began_cpu_s) / share)
 
@@ -259,6 +274,10 @@ class UndoRecorder:
             self._check()
         self._abort(job)
         self._take_cached()
+        held = self._to_hold(job, header, body)
+        if held is None and self._session.promised:
+            self._release_before(job, header, body, changes=True)
+        is_first = held is not None and held.node.key not in self._logs[job].files
         try:
             self._used_by(job, changed_node(header, body), is_writer=True)
             if job == UNKNOWN_JOB:
@@ -268,7 +287,13 @@ class UndoRecorder:
                 afterwards = announce(log, self._session, header, body)
         except Exception as error:
             why = _why(error)
-        is_done = perform(header, body)
+        if held is not None and why is None and job in self._logs:
+            with self._held.holding(job, held, self._logs[job].files.get(held.node.key), is_first=is_first):
+                is_done = perform(header, body)
+        else:
+            self._held.release(job)
+            self._held.settle()
+            is_done = perform(header, body)
         if is_done or header.opcode in MAY_FAIL_HALFWAY:
             if why is not None:
                 self._void(job, why)
@@ -277,6 +302,17 @@ class UndoRecorder:
         if is_done and header.opcode == Opcode.CREATE:  # the file may have existed
             self._used_by(job, last_opened(self._session).node.id)
         return is_done
+
+    def _to_hold(self, job: int, header: Header, body: memoryview) -> ServedFile | None:
+        """The file of a write that is to be held.  A compiler may repeat its lines, and its jail reports no opens."""
+        if header.opcode != Opcode.WRITE or job == UNKNOWN_JOB or self._session.options.mode is ServerMode.COMPILER:
+            return None
+        if (log := self._log_of(job)) is None or self._table.diagnostics(job) is not None:
+            return None
+        try:
+            return self._held.wants(job, body, log.files)
+        except (OSError, ValueError):  # a bad request, which fails when it is carried out
+            return None
 
     def _log_of(self, job: int) -> UndoLog | None:
         """None if the job is not logged."""
@@ -302,7 +338,9 @@ class UndoRecorder:
 
     def _drop(self, job: int) -> None:
         self._abort(job)
+        self._held.release(job)
         if (log := self._logs.pop(job, None)) is not None:
+            self._held.logs.learn(log.files.values())
             log.close()
 
     def _void_used(self) -> None:
@@ -353,6 +391,8 @@ class UndoRecorder:
 
     def _mark(self, job: int, in_use: set[Key]) -> None:
         self._check_cached()
+        self._kept.poll()
+        is_written = self._held.release(job)
         self._drop(job)
         self._void_used()  # so that no old event counts against the new log
         files = list(self._session.files.values())
@@ -363,6 +403,8 @@ class UndoRecorder:
         self._table.set_empty(job)
         if self._is_in_cluster_files:
             self._void(job, NotUndone.UNDO_CLUSTER_FILES)
+        if not is_written:
+            self._void(job, NotUndone.UNDO_DISK_FULL)
         for file in files:
             if file.node.origin is not None and _is_read(file):
                 self._attempt(job, partial(self._read_from_now, job, file.fd))
@@ -405,6 +447,7 @@ class UndoRecorder:
             answer.error = "its changes were not logged"
         elif self._table.why_void(job) is None:
             self._fence.cut(job)
+            self._held.drop(job)
             self._undone.add(job)
             try:
                 if (rollback := self._prepared.get(job)) is not None:
