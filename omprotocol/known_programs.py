@@ -156,6 +156,11 @@ JOBSERVER_VARIABLES: Final = (b"MAKEFLAGS=", b"CARGO_MAKEFLAGS=")
 BATCH_JOB_VARIABLES: Final = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
 """Variables that a batch system sets in its jobs."""
 
+WATCHED_COUNTERS: Final = re.compile(r"/tmp/hsperfdata_[^/]+/\d+")
+"""The path of the performance counters of a Java virtual machine, which the others of its user open."""
+WATCHED_COUNTERS_LIBRARY: Final = "/libjvm.so"
+"""Ends the name of the library that makes a process such a virtual machine."""
+
 JOURNAL_SUFFIXES: Final = ("-journal", "-wal", "-shm")
 """SQLite adds these to the name of a database, for the files from which it repairs the database after a crash."""
 DATABASE_HEADER: Final = b"SQLite format 3\0"

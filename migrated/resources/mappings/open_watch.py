@@ -25,6 +25,7 @@ from migrated.deputy.fanotify import OpenEvent
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
 from migrated.probe.file_users import FileKey, descends_from
+from migrated.resources.mappings.counter_readers import longest_wait_s
 from migrated.resources.mappings.openers import WaitingOpener, identify, opens_for_reading
 from migrated.resources.mappings.wait_cycles import WaitCycles, waits_for
 
@@ -145,7 +146,8 @@ class OpenWatch:
             watched = self.files.get(file := (status.st_dev, status.st_ino))
             if watched is None or (opener := identify(event.tid, {*self.own} - {*self.shared})) is None:
                 return
-            if watched.is_writable or not opens_for_reading(event.tid):
+            wait_s = longest_wait_s(event.fd, event.tid)
+            if wait_s and (watched.is_writable or not opens_for_reading(event.tid)):
                 self.wanted[file] = watched
                 watched.is_wanted, watched.is_checked = True, False
                 is_shared = descends_from(opener.pid, self.shared)
@@ -153,12 +155,12 @@ class OpenWatch:
                     watched.let_through.add(None if is_shared else opener.uid)
                     self._publish()
                 elif watched.is_away and event.is_waiting:
-                    watched.waiting[event] = opener
+                    watched.waiting[event] = opener._replace(waits_until_s=now() + wait_s)
                     cleanup.pop_all()
                 self._loop.call_soon_threadsafe(self._on_wanted)
 
     def _break_cycles(self) -> bool:
-        """Let an opener go on if it waits in a cycle, and that is safe.  Returns whether anybody waited.
+        """Let an opener go on if its time is up, or in a cycle if that is safe.  Returns whether anybody waited.
 
         It is safe if home has the current contents, or if the open is for a guest that will use the file only at home.
         """
@@ -170,7 +172,8 @@ class OpenWatch:
             for watched, event in waiting:
                 opener = watched.waiting[event]
                 is_freezing = any(lists[pid].is_freezing for pid in opener.shims & lists.keys())
-                if (self.is_flushed or (opener.is_file_server and is_freezing)) and waits_for(opener.shims, lists):
+                is_safe = self.is_flushed or (opener.is_file_server and is_freezing)
+                if now() >= opener.waits_until_s or (is_safe and waits_for(opener.shims, lists)):
                     del watched.waiting[event]
                     self._finish(event)
         return bool(waiting)

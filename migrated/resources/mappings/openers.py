@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import time
 from collections.abc import Collection
@@ -23,7 +24,7 @@ _ASLEEP_WITHIN_S, _PAUSE_S = 1.0, 0.0005
 class WaitingOpener(NamedTuple):
     """`shims`: itself, its parent and its tracer; if it works for another tree, that tree's home shim is among them.
 
-    `uid`: its effective user; None if that is not known.
+    `uid`: its effective user; None if that is not known.  `waits_until_s`: when it goes on in any case.
     """
 
     shims: frozenset[int] = frozenset()
@@ -31,6 +32,7 @@ class WaitingOpener(NamedTuple):
     uid: int | None = None
     pid: int = 0
     tracer: int = 0
+    waits_until_s: float = math.inf
 
 
 def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
