@@ -73,6 +73,7 @@ class PointKeeper:
                     await self._check_ahead()
                 elif self._is_in_touch:
                     self._void_if_signal_survived()
+                    home.points.follow_logs(home.lease.answered_at_s, home.description.usage)
                     if home.points.is_due() and not self._pages_lock.locked():
                         async with self._pages_lock:
                             await self._take_point()
