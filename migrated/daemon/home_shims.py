@@ -104,11 +104,13 @@ class HomeShims:
 
     def moves(self, pid: int) -> int:
         """Return how often this process has moved since it started."""
-        if not self._moves:
-            return 0
         with contextlib.suppress(ProcessVanished):
             return self._moves.get((pid, read_facts(pid).start_ticks), 0)
         return 0
+
+    def moved(self) -> set[int]:
+        """Return the PIDs for which `moves` may not be 0."""
+        return {pid for pid, _ in self._moves}
 
     def entry(self, pid: int) -> Away | None:
         """Return the entry of the tree whose root is `pid`, if it has a shim.  That includes a local guest."""

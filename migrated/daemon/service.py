@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -28,11 +28,10 @@ from migrated.daemon.standing_jails import JailAccount, StandingJails
 from migrated.home.requests.retries import Retries, RetryRule
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.linux.spawn import Shims
-from migrated.memory.check import quick_page_table_reasons
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from migrated.probe.status import ProcessStatus, descendants, read_facts
 from migrated.registry.table import RESOURCES
-from migrated.survey.check import survey
+from migrated.survey.cantmove import reasons_at_home
 from migrated.survey.retry import has_ended_for
 from migrated.wire.request_socket import as_json
 from migrated.wire.requests import (
@@ -107,16 +106,22 @@ class MigrationService:
         """Return how often this process has moved since it started."""
         return self._homes.moves(pid) + (self._placers.entry(pid) is not None)
 
+    def moved(self) -> set[int]:
+        """Return the PIDs of all processes that have moved, and of some that have ended."""
+        return self._homes.moved() | {job.pid for job in self._placers.away()}
+
     def root_of(self, pid: int) -> int:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
         return self._homes.root_of(pid)
 
     def reasons(self, pid: int) -> list[Reason]:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
-        if self._homes.entry(self.root_of(pid)) or self._placers.entry(pid):
-            return []
-        found = survey(pid, for_move=True)
-        return found.reasons or quick_page_table_reasons(found)
+        return reasons_at_home(pid) if self.without_shim([pid]) else []
+
+    def without_shim(self, pids: Iterable[int]) -> list[int]:
+        """Return those of the processes that are neither away nor a local guest."""
+        placed = {job.pid for job in self._placers.away()}
+        return [pid for pid in pids if pid not in placed and not self._homes.entry(self.root_of(pid))]
 
     async def move(
         self,

@@ -12,8 +12,7 @@ from typing import Final, NamedTuple
 from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.linux.procfs import read_mounts
 from migrated.probe.maps import MapsLine, maps_lines
-from migrated.probe.other_holders import identity
-from migrated.probe.shared_readings import possible_holders
+from migrated.probe.shared_readings import possible_holders, read_once
 from migrated.probe.status import ProcessVanished, parent_of
 
 FileKey = tuple[int, int]
@@ -97,14 +96,20 @@ def is_used_outside(files: Mapping[FileKey, bool], own: Collection[int]) -> bool
 
     `files` tells of each whether `own` can write to it.  If not, only other writers count.
     """
-    pids = possible_holders(_files_used, files.keys())
-    return any(pid not in own and _uses(pid, files) and not descends_from(pid, own) for pid in pids)
+    wanted = frozenset(files.items())
+    pids = possible_holders(_files_used, wanted)
+    return any(pid not in own and read_once(_uses, pid, wanted) and not descends_from(pid, own) for pid in pids)
 
 
-def _files_used(pid: int) -> set[FileKey]:
-    """The files that the process has open, or mapped shared."""
-    shared = (f"/proc/{pid}/map_files/{line.map_file}" for line in maps_lines(pid, "s ") if line.is_shared)
-    return {*open_files(pid), *map(identity, shared)}
+def _files_used(pid: int) -> Iterator[tuple[FileKey, bool]]:
+    """Each file that the process has open or mapped shared, with True.  One that it can write also comes with False."""
+    for link in _links(pid):
+        with contextlib.suppress(OSError):  # closed or unmapped meanwhile
+            if stat.S_ISREG((status := stat_cached(link)).st_mode):
+                if (mode := os.lstat(link).st_mode) & _ANY_ACCESS:
+                    yield (status.st_dev, status.st_ino), True
+                if mode & stat.S_IWUSR:
+                    yield (status.st_dev, status.st_ino), False
 
 
 def holders_of(files: Collection[FileKey]) -> set[int]:
@@ -125,14 +130,8 @@ def all_pids() -> list[int]:
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 
-def _uses(pid: int, files: Mapping[FileKey, bool]) -> bool:
-    for link in _links(pid):
-        with contextlib.suppress(OSError):  # closed or unmapped meanwhile
-            status = stat_cached(link)
-            is_written = files.get((status.st_dev, status.st_ino))
-            if is_written is not None and os.lstat(link).st_mode & (_ANY_ACCESS if is_written else stat.S_IWUSR):
-                return True
-    return False
+def _uses(pid: int, wanted: frozenset[tuple[FileKey, bool]]) -> bool:
+    return not wanted.isdisjoint(_files_used(pid))
 
 
 def _links(pid: int) -> Iterator[str]:

@@ -16,6 +16,7 @@ from pathlib import PurePath
 from migrated.core.reasons.staying import Why
 from migrated.linux.cgroup_limits import JobLimits, swap_bytes
 from migrated.linux.cgroups import Group, groups_of, read_words, subgroups, with_controller
+from migrated.probe.shared_readings import read_once, read_once_per_survey
 from migrated.probe.status import ProcessVanished, parent_of
 from omprotocol.reason import Reason
 
@@ -48,7 +49,7 @@ def has_own_limits(pid: int) -> bool:
 
 def limit_reasons(pids: Collection[int], head: int) -> list[Reason]:
     """Why a tree's limits could not be kept on another node.  Raises ProcessVanished if its root, `head`, has ended."""
-    own, groups = groups_of(), _groups(head)
+    own, groups = read_once(groups_of), _groups(head)
     limits = _limits(groups, own).deliberate
     for pid in pids:
         try:
@@ -76,7 +77,7 @@ def _common_limits(groups: list[Group], own: list[Group]) -> Iterator[tuple[str,
 
 def _groups(pid: int) -> list[Group]:
     try:
-        return groups_of(pid)
+        return read_once_per_survey(groups_of, pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
 

@@ -18,6 +18,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import PAGE_BYTES, TASK_TOP
 from migrated.linux.procfs import fields_of, read_proc, read_stat_line, status_fields
 from migrated.probe.paths import read_own_text
+from migrated.probe.shared_readings import read_once_per_survey
 from migrated.probe.status import read_lines
 
 VDSO, VVAR = "[vdso]", "[vvar]"
@@ -117,12 +118,16 @@ class MapsLine(NamedTuple):
 
 def maps_lines(pid: int, containing: str = "") -> list[MapsLine]:
     """The lines of /proc/PID/maps; only those with this text in them are parsed.  Raises OSError."""
-    return [_maps_line(line) for line in read_lines(f"/proc/{pid}/maps") if containing in line]
+    return list(read_once_per_survey(_lines_with, pid, containing))
+
+
+def _lines_with(pid: int, containing: str) -> list[MapsLine]:
+    return [_maps_line(line) for line in read_once_per_survey(read_lines, f"/proc/{pid}/maps") if containing in line]
 
 
 def mapped_among(pid: int, files: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
     """Those of `files` that the process maps: (device, inode) as in MapsLine.  Parses no line.  Raises OSError."""
-    content = read_proc(pid, "maps")
+    content = read_once_per_survey(read_proc, pid, "maps")
     return {(device, inode) for device, inode in files if f" {device} {inode} ".encode() in content}
 
 
@@ -231,7 +236,8 @@ def without(mappings: list[Mapping], *ranges: tuple[int, int]) -> list[Mapping]:
 
 def count_mappings(pid: int) -> int:
     """Much cheaper than parsing them.  Raises ProcessGone."""
-    return read_text(pid, "maps").count("\n")
+    with as_process_gone(pid):
+        return len(read_once_per_survey(read_lines, f"/proc/{pid}/maps"))
 
 
 def read_threads(pid: int) -> list[int]:

@@ -40,12 +40,12 @@ def is_read_elsewhere(pids: set[int], wanted: set[str], files: set[tuple[int, in
 
 def held_elsewhere(pids: set[int], wanted: set[str]) -> set[str]:
     """The /proc link texts in `wanted` for which a process outside the tree has a descriptor too."""
-    held = set()
-    for link, _ in descriptors_elsewhere(pids, wanted):
-        held.add(link)
-        if len(held) == len(wanted):
+    left = set(wanted)
+    for link, _ in descriptors_elsewhere(pids, left):
+        left.remove(link)
+        if not left:
             break
-    return held
+    return wanted - left
 
 
 def descriptors_elsewhere(

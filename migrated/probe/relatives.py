@@ -10,6 +10,7 @@ from collections.abc import Collection, Container
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import of_child
 from migrated.linux.libc import libc
+from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import (
     EXIT_SIGNAL,
     ProcessStatus,
@@ -95,14 +96,18 @@ def _is_alive(tid: int) -> bool:
 
 def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
     """The process groups among `groups` that have a member outside the tree."""
-    found = set()
-    for name in os.listdir("/proc") if groups else ():
-        if name.isdigit() and int(name) not in tree:
+    left = set(groups)
+    for pid in possible_holders(_groups_of, left):
+        if pid not in tree:
             with contextlib.suppress(ProcessVanished):
-                state, parent, group = stat_fields(int(name))[:3]
+                state, parent, group = stat_fields(pid)[:3]
                 if state != "Z" or int(parent) not in tree:
-                    found.add(int(group))
-    return groups & found
+                    left.discard(int(group))
+    return groups - left
+
+
+def _groups_of(pid: int) -> list[int]:
+    return [int(stat_fields(pid)[2])]
 
 
 def is_outside(pid: int, pids: Container[int]) -> bool:

@@ -37,7 +37,7 @@ def is_exclusive(line: MapsLine) -> bool:
 def shared_outside(pids: Collection[int], lines: Collection[MapsLine]) -> dict[MapsLine, str]:
     """Those of the tree's mappings whose memory another process maps too, each with a label for the user."""
     left, others = {(line.device, line.inode) for line in lines}, dict[tuple[str, str], str]()
-    for pid in possible_holders(mapped_ids, frozenset(left)):
+    for pid in possible_holders(mapped_ids, left):
         with contextlib.suppress(OSError):  # the process has exited
             if pid not in pids and (found := mapped_among(pid, left)) and is_outside(pid, pids):
                 others |= dict.fromkeys(found, f"{pid} ({os.fsdecode(read_comm(pid)).strip()})")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
+from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextvars import ContextVar
@@ -24,6 +25,9 @@ class SharedReadings:
 
     def __init__(self) -> None:
         self._results: dict[Hashable, Any] = {}
+        self._indexes: dict[KeysOfProcess, tuple[dict[Hashable, list[int]], deque[int]]] = {}
+        """For each kind of key: the processes that have each key, and those that are yet to be read."""
+        self.of_this_survey: dict[Hashable, Any] = {}
         self.cpu_s = 0.0
         """What the readings have cost so far."""
 
@@ -34,23 +38,57 @@ class SharedReadings:
             return survey()
         finally:
             _current.reset(token)
+            self.of_this_survey.clear()
 
     def result(self, read: Callable[..., _Result], *arguments: Hashable) -> _Result:
         """What the first such call has returned."""
         if (key := (read, arguments)) not in self._results:
-            began_s = time.thread_time()
-            self._results[key] = read(*arguments)
-            self.cpu_s += time.thread_time() - began_s
+            self._results[key] = self._timed(read, *arguments)
         result: _Result = self._results[key]
+        return result
+
+    def holders(self, keys_of: KeysOfProcess, wanted: AbstractSet[Hashable]) -> Iterator[int]:
+        """The processes for which `keys_of` has given one of `wanted`.  Reads further ones only as far as is needed."""
+        if keys_of not in self._indexes:
+            self._indexes[keys_of] = {}, deque(self.result(_all_pids))
+        by_key, unread = self._indexes[keys_of]
+        told: set[int] = set()
+        for key in list(wanted):
+            for pid in by_key.get(key, ()):
+                if key not in wanted:
+                    break
+                if pid not in told:
+                    told.add(pid)
+                    yield pid
+        while unread and wanted:
+            keys = self._timed(_keys, keys_of, pid := unread.popleft())
+            for key in keys:
+                by_key.setdefault(key, []).append(pid)
+            if not wanted.isdisjoint(keys):
+                yield pid
+
+    def _timed(self, read: Callable[..., _Result], *arguments: Hashable) -> _Result:
+        without_s = self.cpu_s - time.thread_time()  # `read` may make shared readings of its own
+        result = read(*arguments)
+        self.cpu_s = without_s + time.thread_time()
         return result
 
 
 _current: Final[ContextVar[SharedReadings | None]] = ContextVar("shared_readings", default=None)
 
 
-def read_once(read: Callable[[], _Result]) -> _Result:
+def read_once(read: Callable[..., _Result], *arguments: Hashable) -> _Result:
     """The result of `read`, which may be shared, and so must not be changed."""
-    return read() if (readings := _current.get()) is None else readings.result(read)
+    return read(*arguments) if (readings := _current.get()) is None else readings.result(read, *arguments)
+
+
+def read_once_per_survey(read: Callable[..., _Result], *arguments: Hashable) -> _Result:
+    """Like `read_once`, for what is too large to keep for every process."""
+    results = {} if (readings := _current.get()) is None else readings.of_this_survey
+    if (key := (read, arguments)) not in results:
+        results[key] = read(*arguments)
+    result: _Result = results[key]
+    return result
 
 
 def shared_cpu_s() -> float:
@@ -61,12 +99,11 @@ def shared_cpu_s() -> float:
 def possible_holders(keys_of: KeysOfProcess, wanted: AbstractSet[Hashable]) -> Iterator[int]:
     """The processes for which `keys_of` may give one of `wanted`.  The caller must examine each.
 
-    Without shared readings, these are all processes.
+    Without shared readings, these are all processes.  A key may have thousands of holders, so the caller should
+    remove it from `wanted` once it has found one.
     """
-    readings = _current.get()
-    for pid in read_once(_all_pids) if wanted else ():
-        if readings is None or not wanted.isdisjoint(readings.result(_keys, keys_of, pid)):
-            yield pid
+    if wanted:
+        yield from _all_pids() if (readings := _current.get()) is None else readings.holders(keys_of, wanted)
 
 
 def _all_pids() -> list[int]:

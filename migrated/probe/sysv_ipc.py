@@ -10,6 +10,7 @@ Read-only.  Source of the columns: proc_sysvipc(5).
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import time
 from collections import Counter
@@ -23,7 +24,7 @@ from migrated.linux import syscalls
 from migrated.linux.libc import libc
 from migrated.probe.maps import maps_lines
 from migrated.probe.relatives import has_forked, is_outside
-from migrated.probe.shared_readings import possible_holders
+from migrated.probe.shared_readings import possible_holders, read_once
 from migrated.probe.status import ProcessStatus, ProcessVanished, layout_of, read_facts
 from omprotocol.reason import Reason
 
@@ -98,11 +99,17 @@ def _of_the_same_program(tree: set[int]) -> dict[int, ProcessStatus]:
     for pid in tree:
         with contextlib.suppress(ProcessVanished):
             layouts.add(layout_of(pid))
-    found = {}
+    is_apart = functools.cache(lambda pid: is_outside(pid, tree))  # thousands of them may have one parent
+    found = read_once(_with_layouts, frozenset(layouts))
+    return {one.pid: one for one in found if one.pid not in tree and (is_apart(one.ppid) or is_apart(one.pid))}
+
+
+def _with_layouts(layouts: frozenset[tuple[str, ...]]) -> list[ProcessStatus]:
+    found = []
     for pid in possible_holders(_layouts_of, layouts):
         with contextlib.suppress(ProcessVanished):
-            if layout_of(pid) in layouts and is_outside(pid, tree):
-                found[pid] = read_facts(pid)
+            if layout_of(pid) in layouts:
+                found.append(read_facts(pid))
     return found
 
 
@@ -177,6 +184,10 @@ def _started_s(facts: ProcessStatus) -> float:
 
 
 def _table(name: str) -> list[dict[str, int]]:
+    return read_once(_read_table, name)
+
+
+def _read_table(name: str) -> list[dict[str, int]]:
     try:
         lines = Path(f"/proc/sysvipc/{name}").read_text().splitlines()
     except OSError:

@@ -11,6 +11,7 @@ import contextlib
 import os
 from functools import partial
 
+from migrated.core.dormant_memory import DormantMapping
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
@@ -23,6 +24,7 @@ from migrated.probe.job_limits import limit_reasons
 from migrated.probe.network_filters import filtered_group
 from migrated.probe.relatives import PROXY_CHILD_NAME, sharing_reasons, tree_reasons
 from migrated.probe.reserved_memory import reserved_reason
+from migrated.probe.shared_readings import read_once
 from migrated.probe.status import (
     ProcessStatus,
     ProcessVanished,
@@ -35,10 +37,10 @@ from migrated.probe.status import (
 )
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
-from migrated.resources.interface.check import Check, Tables
+from migrated.resources.interface.check import Check
 from migrated.survey.dormant import dormant_numbers
-from migrated.survey.dormant_memory import LeftAtHome, dormant_memory
-from migrated.survey.size_limits import size_reasons
+from migrated.survey.dormant_memory import dormant_memory
+from migrated.survey.size_limits import count_reasons, size_reasons
 from omprotocol.reason import Reason
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
@@ -62,14 +64,6 @@ def survey(pid: int, *, for_move: bool = False, for_save: bool = False) -> Surve
     `for_move`: deputies will remain, so unused descriptors and memory can stay behind.  `for_save`: only the caches
     of nscd can.  Raises ProcessVanished.
     """
-    found = _survey(pid, LeftAtHome(), for_move=for_move)
-    left = dormant_memory(found) if (for_move or for_save) and Why.SHARED_MEMORY.is_among(found.reasons) else None
-    if left and (for_move or (not left.descriptors and all(one.memory.is_nscd_cache for one in left.mappings))):
-        return _survey(pid, left, for_move=for_move)
-    return found
-
-
-def _survey(pid: int, left: LeftAtHome, *, for_move: bool) -> Survey:
     facts = read_facts(pid)
     if facts.kernel_thread:
         return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
@@ -78,40 +72,79 @@ def _survey(pid: int, left: LeftAtHome, *, for_move: bool) -> Survey:
     if pid == 1:
         return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
     members, zombies = _relatives(pid)
-    tables = {pid: read_descriptors(pid)}
-    for member in members:
-        with contextlib.suppress(ProcessVanished):
-            tables[member.pid] = read_descriptors(member.pid)
-    checks = [resource.check(set(tables)) for resource in RESOURCES]
-    for check in checks:
-        tables = check.classify(tables)
-    dormant = dormant_numbers(facts, tables, partial(_one_descriptor, pid, checks=checks)) if for_move else frozenset()
-    dormant |= left.descriptors
-    tables = {holder: [entry for entry in table if entry.fd not in dormant] for holder, table in tables.items()}
-    found = [Survey(facts, tables[pid], _own_reasons(facts, tables, checks, left), dormant_memory=left.mappings)]
-    for member in members:
-        with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
-            reasons = _own_reasons(member, tables, checks, left)
-            found.append(Survey(facts=member, descriptors=tables[member.pid], reasons=reasons))
-    reasons = [*found[0].reasons, *tree_reasons(facts, members)]
-    refused = next((one for one in found[1:] if one.reasons), None)
-    if refused and not reasons:  # one descendant's reasons are enough for a one-line message
-        reasons = [of_child(refused.facts.pid, reason) for reason in refused.reasons]
-    reasons += limit_reasons({*tables, *zombies}, pid)
-    reasons += filter(None, [reserved_reason(tables)])
-    reasons += size_reasons(found) if for_move else []
-    reasons += [reason for check in checks for reason in check.tree_reasons(found)]
-    if facts.seccomp and is_guest(pid):  # the filter and the namespaces are the jail's
-        reasons = [Why.PART_OF_GUEST()]
-    return Survey(
-        facts=facts,
-        descriptors=tables[pid],
-        reasons=distinct(reasons),
-        members=found[1:],
-        zombies=zombies,
-        dormant=dormant,
-        dormant_memory=left.mappings,
-    )
+    if for_move and (too_many := count_reasons(1 + len(members))) and not (facts.seccomp and is_guest(pid)):
+        return Survey(facts=facts, descriptors=[], reasons=too_many)
+    read_tree = partial(_TreeReading, facts, members, zombies, for_move=for_move)
+    tree = read_tree(frozenset())
+    found = tree.survey(())
+    left = dormant_memory(found) if (for_move or for_save) and Why.SHARED_MEMORY.is_among(found.reasons) else None
+    if left and (for_move or (not left.descriptors and all(one.memory.is_nscd_cache for one in left.mappings))):
+        return (read_tree(left.descriptors) if left.descriptors else tree).survey(left.mappings)
+    return found
+
+
+class _TreeReading:
+    """All of a survey that does not depend on which mappings stay at home.  `left`: descriptors that stay with them."""
+
+    def __init__(
+        self,
+        root: ProcessStatus,
+        members: list[ProcessStatus],
+        zombies: list[int],
+        left: frozenset[int],
+        *,
+        for_move: bool,
+    ) -> None:
+        self._root, self._for_move, pid = root, for_move, root.pid
+        self._members, self._zombies = members, zombies
+        tables = {pid: read_descriptors(pid)}
+        for member in self._members:
+            with contextlib.suppress(ProcessVanished):
+                tables[member.pid] = read_descriptors(member.pid)
+        self._checks = checks = [resource.check(set(tables)) for resource in RESOURCES]
+        for check in checks:
+            tables = check.classify(tables)
+        is_refused = partial(_one_descriptor, pid, checks=checks)
+        self._dormant = left | (dormant_numbers(root, tables, is_refused) if for_move else frozenset())
+        self._tables = {key: [one for one in table if one.fd not in self._dormant] for key, table in tables.items()}
+        self._own = {pid: _own_reasons(root, self._tables[pid], checks)}
+        for member in self._members:
+            with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
+                self._own[member.pid] = _own_reasons(member, self._tables[member.pid], checks)
+        self._limits = [*limit_reasons({*tables, *self._zombies}, pid), *filter(None, [reserved_reason(self._tables)])]
+
+    def survey(self, left: tuple[DormantMapping, ...]) -> Survey:
+        """The survey if these mappings stay at home.  Raises ProcessVanished."""
+        root, descriptors = self._root, self._tables[self._root.pid]
+        found = [Survey(root, descriptors, self._reasons_of(root, left), dormant_memory=left)]
+        for member in self._members:
+            with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
+                found.append(Survey(member, self._tables[member.pid], self._reasons_of(member, left)))
+        reasons = [*found[0].reasons, *tree_reasons(root, self._members)]
+        refused = next((one for one in found[1:] if one.reasons), None)
+        if refused and not reasons:  # one descendant's reasons are enough for a one-line message
+            reasons = [of_child(refused.facts.pid, reason) for reason in refused.reasons]
+        reasons += self._limits
+        reasons += size_reasons(found) if self._for_move else []
+        reasons += [reason for check in self._checks for reason in check.tree_reasons(found)]
+        if root.seccomp and is_guest(root.pid):  # the filter and the namespaces are the jail's
+            reasons = [Why.PART_OF_GUEST()]
+        return Survey(
+            facts=root,
+            descriptors=descriptors,
+            reasons=distinct(reasons),
+            members=found[1:],
+            zombies=self._zombies,
+            dormant=self._dormant,
+            dormant_memory=left,
+        )
+
+    def _reasons_of(self, facts: ProcessStatus, left: tuple[DormantMapping, ...]) -> list[Reason]:
+        of_process, of_resources = self._own[facts.pid]
+        if facts.state in "ZX":
+            return of_process
+        starts = {one.start for one in left if one.pid == facts.pid}
+        return [*of_process, *mapping_reasons(facts.pid, set(self._tables), starts), *of_resources]
 
 
 def inherited_reasons(pid: int) -> list[Reason]:
@@ -132,17 +165,19 @@ def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
     return living, ended
 
 
-def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check], left: LeftAtHome) -> list[Reason]:
+def _own_reasons(
+    facts: ProcessStatus, descriptors: list[Descriptor], checks: list[Check]
+) -> tuple[list[Reason], list[Reason]]:
+    """The reasons of one process that are listed before those of its mappings, and after them."""
     if facts.state in "ZX":
-        return [_MAIN_THREAD_ENDED]
-    descriptors = tables[facts.pid]
+        return [_MAIN_THREAD_ENDED], []
     return [
         *_tracer_reasons(facts),
         *_class_reasons(facts),
         *sharing_reasons(facts),
         *_namespace_reasons(facts.pid),
         *_execution_reasons(facts.pid),
-        *mapping_reasons(facts.pid, set(tables), {one.start for one in left.mappings if one.pid == facts.pid}),
+    ], [
         *(reason for check in checks for reason in check.process_reasons(facts, descriptors)),
         *_descriptor_reasons(facts, descriptors, checks),
     ]
@@ -173,7 +208,7 @@ def _class_reasons(facts: ProcessStatus) -> list[Reason]:
 
 def _namespace_reasons(pid: int) -> list[Reason]:
     try:
-        own, theirs = namespaces("self"), namespaces(pid)
+        own, theirs = read_once(namespaces, "self"), namespaces(pid)
     except PermissionError:
         return [Why.SYSTEM()]  # not even root may inspect it
     foreign = [_NAMESPACE_WORDS[name] for name in own if own[name] != theirs[name]]
@@ -215,7 +250,7 @@ def _execution_reasons(pid: int) -> list[Reason]:
 
 def _descriptor_reasons(facts: ProcessStatus, descriptors: list[Descriptor], checks: list[Check]) -> list[Reason]:
     reasons = [reason] if (reason := descriptor_limit_reason(facts.pid)) else []
-    known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # a chrooted process sees only some mounts
+    known_mounts = mount_ids(facts.pid) | read_once(mount_ids, os.getpid())  # a chrooted process sees only some
     for entry in descriptors:
         reasons += _one_descriptor(facts.pid, entry, checks)
         if entry.kind in _BY_PATH and entry.mount_id not in known_mounts and not entry.target.startswith("/memfd:"):

@@ -89,7 +89,7 @@ def _descriptors_of(files: Collection[FileKey], tree: Survey) -> frozenset[int] 
     numbers = frozenset(
         entry.fd for one in processes for entry in one.descriptors if (entry.device, entry.inode) in files
     )
-    for one in processes:
+    for one in processes if numbers else ():
         pid, held = one.facts.pid, numbers.intersection(entry.fd for entry in one.descriptors)
         is_locked = any(lock.fd in numbers for lock in read_file_locks(pid))
         if is_locked or not all(fd > 2 and is_same_open_file((root, fd), (pid, fd)) for fd in held):

@@ -23,11 +23,15 @@ DESCRIPTORS_MAX, MAPPINGS_MAX = 12_000, 60_000
 """Of each process.  A restore needs some further mappings, and vm.max_map_count is often 65,530."""
 
 
+def count_reasons(processes: int) -> list[Reason]:
+    """The limit of living processes, if it is exceeded.  Such a tree is not examined further."""
+    return [Why.TOO_MANY(count=processes, what="processes", most=PROCESSES_MAX)] if processes > PROCESSES_MAX else []
+
+
 def size_reasons(tree: Sequence[Survey]) -> list[Reason]:
-    """The limits that these processes exceed."""
+    """The other limits that these processes exceed."""
     pipes = {entry.key for one in tree for entry in one.descriptors if entry.kind in PIPES}
     sizes = (
-        ("processes", len(tree), PROCESSES_MAX),
         ("threads", sum(one.facts.threads for one in tree), THREADS_MAX),
         ("pipes", len(pipes), PIPES_MAX),
         ("descriptors in one process", max(len(one.descriptors) for one in tree), DESCRIPTORS_MAX),

@@ -8,6 +8,7 @@ import os
 from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import fdinfo_lines, fields_of
 from migrated.probe.fds import SET, Descriptor
+from migrated.probe.shared_readings import read_once, read_once_per_survey
 from migrated.probe.status import ProcessStatus, ProcessVanished, children, parent_of, read_facts
 from migrated.probe.tree import Survey
 from migrated.resources.anonfd.shared_watches import (
@@ -77,15 +78,21 @@ def _other_holder(pid: int, counter: dict[str, str], pids: set[int]) -> int:
     Related processes often wake each other through one.  After a move, each would have a separate counter.
     """
     with contextlib.suppress(ProcessVanished):
-        parent = parent_of(pid)
-        for other in {parent, *children(parent)} - pids - {0}:
-            with contextlib.suppress(OSError):  # it has ended
-                for fd in map(int, os.listdir(f"/proc/{other}/fd")):
-                    with contextlib.suppress(OSError):
-                        is_eventfd = os.readlink(f"/proc/{other}/fd/{fd}").endswith(_EVENTFD)
-                        if is_eventfd and _fields(other, fd).get("eventfd-id") == counter.get("eventfd-id"):
-                            return other
+        holders = read_once(_eventfds_of_family, read_once_per_survey(parent_of, pid))
+        return next((other for other in holders.get(counter.get("eventfd-id"), ()) if other not in pids), 0)
     return 0
+
+
+def _eventfds_of_family(parent: int) -> dict[str | None, list[int]]:
+    """By the id of each eventfd, its holders among a process and its children.  Raises ProcessVanished."""
+    holders: dict[str | None, list[int]] = {}
+    for pid in (parent, *children(parent)):
+        with contextlib.suppress(OSError):  # it has ended
+            for fd in map(int, os.listdir(f"/proc/{pid}/fd")):
+                with contextlib.suppress(OSError):
+                    if os.readlink(f"/proc/{pid}/fd/{fd}").endswith(_EVENTFD):
+                        holders.setdefault(_fields(pid, fd).get("eventfd-id"), []).append(pid)
+    return holders
 
 
 def _fields(pid: int, fd: int) -> dict[str, str]:

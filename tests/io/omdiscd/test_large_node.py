@@ -11,11 +11,15 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from migrated.probe import other_holders
 from migrated.probe.shared_readings import SharedReadings
+from migrated.probe.status import children
+from migrated.survey import check, size_limits
+from migrated.survey.cantmove import reasons_of_each
 from migrated.survey.check import survey
 from omdiscd.admin import process_facts
 from omdiscd.admin.service import AdminService
@@ -31,6 +35,18 @@ from tests.support.fake_cluster import FakeCluster, FakeMigration
 WAIT_S = 60
 ROOT = Caller(0, 0, os.getpid(), is_admin=True)
 EVENT_LOOP = "import os, socket; own = os.pipe(), socket.socketpair(); print(flush=True); input()"
+FAMILY = """
+import os, socket, sys
+parent_ended, parent_lives = os.pipe()
+for _ in range(int(sys.argv[1])):
+    ready, tell = os.pipe()
+    if not os.fork():
+        own = os.eventfd(0), os.pipe(), socket.socketpair()
+        os.close(parent_lives), os.close(tell), os.read(parent_ended, 1), os._exit(0)
+    os.close(tell), os.read(ready, 1), os.close(ready)
+print(flush=True)
+input()
+"""
 
 
 @contextlib.contextmanager
@@ -97,6 +113,32 @@ def test_the_surveys_of_a_tick_read_the_descriptors_of_another_process_once(monk
             surveys.begin_tick(now + 1)
 
 
+@pytest.mark.root
+def test_a_process_is_read_no_more_often_in_a_large_family(monkeypatch) -> None:
+    def counted(read: Counter, real, path, *arguments, **options):
+        read.update(str(path).split("/")[2:3])
+        return real(path, *arguments, **options)
+
+    def most_readings(siblings: int) -> int:
+        read = Counter()
+        with running(sys.executable, "-c", FAMILY, str(siblings)) as parent, monkeypatch.context() as patched:
+            pids = children(parent)
+            for name in ("open", "listdir", "readlink"):
+                patched.setattr(os, name, partial(counted, read, getattr(os, name)))
+            assert reasons_of_each(pids).keys() == set(pids)
+        return max(read[str(pid)] for pid in pids)
+
+    assert 0 < most_readings(20) <= most_readings(4)
+
+
+@pytest.mark.root
+def test_no_descriptor_is_read_of_a_tree_with_too_many_processes(monkeypatch) -> None:
+    monkeypatch.setattr(size_limits, "PROCESSES_MAX", 4)
+    monkeypatch.setattr(check, "read_descriptors", lambda pid: pytest.fail(f"those of {pid} were read"))
+    with running(sys.executable, "-c", FAMILY, "4") as parent:
+        assert reasons_of_each([parent]) == {parent: ["it has 5 processes, and at most 4 can move"]}
+
+
 def test_shared_readings_find_the_same_holders() -> None:
     (passed, _), (own, _) = pipes = os.pipe(), os.pipe()
     links = [os.readlink(f"/proc/self/fd/{fd}") for fd in (passed, own)]
@@ -104,6 +146,22 @@ def test_shared_readings_find_the_same_holders() -> None:
         for fd in (*pipes[0], *pipes[1]):
             os.close(fd)
         assert SharedReadings().run(lambda: other_holders.held_elsewhere({job}, set(links))) == {links[0]}
+
+
+def test_a_pipe_that_many_hold_is_looked_for_in_one_of_them(monkeypatch) -> None:
+    read, links = [], other_holders._links
+    (passed, _), (own, _) = pipes = os.pipe(), os.pipe()
+    wanted = {os.readlink(f"/proc/self/fd/{fd}") for fd in (passed, own)}
+    with contextlib.ExitStack() as stack:
+        job = stack.enter_context(idle(pass_fds=(passed, own)))
+        others = {stack.enter_context(idle(pass_fds=(passed,))) for _ in range(5)}
+        for fd in (*pipes[0], *pipes[1]):
+            os.close(fd)
+        shared, search = SharedReadings(), partial(other_holders.held_elsewhere, {job}, wanted)
+        held = shared.run(search)
+        monkeypatch.setattr(other_holders, "_links", lambda pid: read.append(pid) or links(pid))
+        assert shared.run(search) == held
+    assert len(held) == len(others.intersection(read)) == 1
 
 
 def test_a_tick_leaves_a_slow_survey_to_a_later_tick(migration, monkeypatch) -> None:

@@ -29,11 +29,11 @@ def semaphores_of(pid: int) -> list[MapsLine]:
 
 def mapped_elsewhere(pids: Collection[int], wanted: set[FileId], likely: int) -> set[FileId]:
     """Those of `wanted` that a process outside `pids` maps.  The process `likely` is looked at first."""
-    found: set[FileId] = set()
-    for pid in itertools.chain([likely], possible_holders(mapped_ids, wanted)):
+    left = set(wanted)
+    for pid in itertools.chain([likely], possible_holders(mapped_ids, left)):
         if pid not in pids:
             with contextlib.suppress(OSError):  # the process has exited
-                found |= wanted.intersection(map(file_id, maps_lines(pid, SEMAPHORE_PREFIX)))
-        if found == wanted:
+                left.difference_update(map(file_id, maps_lines(pid, SEMAPHORE_PREFIX)))
+        if not left:
             break
-    return found
+    return wanted - left
