@@ -119,6 +119,8 @@ def _mtop(arguments: Sequence[str]) -> int:
 
 
 def _state(places: Places) -> str:
+    if places.has_other_pids:
+        return "openMosix is in another PID namespace"
     if places.failure:
         return "openMosix does not answer" if places.has_daemon else "openMosix is off"
     return "openMosix is on" + (", guests not listed" if places.guests else "")

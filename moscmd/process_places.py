@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from omprotocol.control import request
-from omprotocol.errors import EXIT_NO_DAEMON, MosixError
+from omprotocol.errors import EXIT_NO_DAEMON, OTHER_PID_NAMESPACE, MosixError
 from omprotocol.process_rows import local_pids
 from omprotocol.recovery_notices import why_waiting
 from omprotocol.timeouts import scaled
@@ -71,7 +71,8 @@ class Places:
 
     `guests` are the local PIDs of processes whose home is another node, `helpers` those of the children that serve a
     deputy and have its command line. `earlier`: the processes that existed before the daemon was asked.
-    `kept_files`: those of this user's jobs. `has_daemon` is false if the failure is that none runs.
+    `kept_files`: those of this user's jobs. `has_daemon` is false if the failure is that none runs, and
+    `has_other_pids` true if it is that this command is in another PID namespace.
     """
 
     by_pid: dict[int, ProcessPlace] = field(default_factory=dict)
@@ -81,6 +82,7 @@ class Places:
     earlier: frozenset[int] | None = None
     kept_files: list[KeptByRollback] = field(default_factory=list)
     has_daemon: bool = True
+    has_other_pids: bool = False
 
     def hides(self, pid: int) -> bool:
         """Whether lists leave the process out, because another row or another node stands for it."""
@@ -116,7 +118,8 @@ def ask_places(
     try:
         answer = request("process.list", args, timeout_s=ANSWER_S)
     except MosixError as error:
-        return Places(failure=error.message, has_daemon=error.exit_status != EXIT_NO_DAEMON)
+        has_daemon = error.exit_status != EXIT_NO_DAEMON
+        return Places(failure=error.message, has_daemon=has_daemon, has_other_pids=error.code == OTHER_PID_NAMESPACE)
     rows, local = answer["processes"], (None, answer.get("node"))
     return Places(
         {

@@ -31,9 +31,12 @@ def request(
 
     `timeout_s` bounds the wait for each line, so a verb that reports progress may take longer in all. Raises
     MosixError: what the daemon answered, `no-daemon` (exit status 6), `timeout` (5) or `bad-answer` (1).
+
+    PIDs are those of this process's namespace.  With `paths`, a process outside a virtual node uses that node's.
     """
     where = (paths or Paths.from_environment()).control_socket
-    line = json.dumps({"v": PROTOCOL_VERSION, "verb": verb, "args": dict(args or {})}).encode() + b"\n"
+    asked = {"v": PROTOCOL_VERSION, "verb": verb, "args": dict(args or {}), "own_pids": paths is None}
+    line = json.dumps(asked).encode() + b"\n"
     with _connect(str(where), timeout_s) as connection:
         try:
             connection.sendall(line)

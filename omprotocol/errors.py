@@ -18,6 +18,8 @@ EXIT_REFUSED = 3
 EXIT_NOT_FOUND = 4
 EXIT_TIMEOUT = 5
 EXIT_NO_DAEMON = 6
+OTHER_PID_NAMESPACE = "other-pid-namespace"
+"""The code of the error for a request whose PIDs are not the daemon's."""
 _REASONS_MAX = 64
 
 

@@ -10,6 +10,7 @@ import grp
 import socket
 import struct
 
+from omdiscd.control.pid_namespace import is_nested
 from omdiscd.control.registry import Caller
 
 ADMIN_GROUP = "openmosix"
@@ -31,7 +32,8 @@ def caller_of(connection: socket.socket, admin_gid: int | None) -> Caller:
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
     pid, uid, gid = _UCRED.unpack(raw)
     groups = _supplementary_groups(connection) | {gid}
-    return Caller(uid=uid, gid=gid, pid=pid, groups=groups, is_admin=uid == 0 or admin_gid in groups)
+    is_admin = uid == 0 or admin_gid in groups
+    return Caller(uid=uid, gid=gid, pid=pid, groups=groups, is_admin=is_admin, has_other_pids=is_nested(pid))
 
 
 def _supplementary_groups(connection: socket.socket) -> frozenset[int]:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from omdiscd.control.pid_namespace import other_pid_namespace, uses_pids
 from omprotocol.errors import EXIT_FAILED, EXIT_REFUSED, MosixError
 
 Access = Literal["anyone", "owner", "admin"]
@@ -32,6 +33,8 @@ class Caller:
     report: Progress = field(default=_no_progress, repr=False)
     is_gone: bool = False
     """True once the caller has hung up; a handler that only feeds the caller should end then."""
+    has_other_pids: bool = False
+    """True if its PIDs are those of another PID namespace.  `pid` is the daemon's number for it even then."""
 
     async def progress(self, body: dict[str, Any]) -> None:
         """Send one progress line; waits while the caller is slow to read, and drops it once the caller is gone."""
@@ -62,7 +65,10 @@ class Registry:
         return {verb: access for verb, (_handler, access) in sorted(self._verbs.items())}
 
     async def handle(self, caller: Caller, verb: str, args: dict[str, Any]) -> dict[str, Any]:
-        """Run the handler of `verb` for `caller`. Raises MosixError `unknown-verb`, `permission`, or the handler's."""
+        """Run the handler of `verb` for `caller`.
+
+        Raises MosixError `unknown-verb`, `permission`, `other-pid-namespace`, or the handler's.
+        """
         entry = self._verbs.get(verb)
         if entry is None:
             raise MosixError(
@@ -72,4 +78,6 @@ class Registry:
         if access == "admin" and not caller.is_admin:
             message = "Permission denied: this needs root or membership of the group openmosix."
             raise MosixError("permission", message, EXIT_REFUSED)
+        if caller.has_other_pids and uses_pids(verb, args):
+            raise other_pid_namespace()
         return await handler(caller, args)

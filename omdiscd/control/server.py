@@ -46,6 +46,8 @@ class Request(msgspec.Struct):
     v: int
     verb: str
     args: dict[str, Any] = {}
+    own_pids: bool = False
+    """Its PIDs are those of the client's namespace, even if that is outside the daemon's."""
 
 
 class ControlServer:
@@ -161,6 +163,7 @@ class ControlServer:
         if request.v != PROTOCOL_VERSION:
             await self._refuse(caller, writer, f"The daemon speaks protocol version {PROTOCOL_VERSION}.")
             return False
+        caller.has_other_pids |= request.own_pids and caller.pid == 0
         try:
             answer = encode_json(
                 {"ok": True, "result": await self._registry.handle(caller, request.verb, request.args)}

@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from typing import TypeVar
 
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import GuestHere, MoveTarget
 from omdiscd.admin.service import AdminService
+from omdiscd.control.pid_namespace import is_nested, other_pid_namespace
 from omdiscd.core.admin import improper
 from omdiscd.core.admin_process import DECAY_TYPES
 from omdiscd.hpc.guest_texts import identity_text, statm_text, stats_text
 from omdiscd.hpc.order import must_be_one, numbers, one, words
-from omdiscd.hpc.tree import File, Fixed, Numbered, Visitor
+from omdiscd.hpc.tree import File, Fixed, Numbered, TreeEntry, Visitor
 from omprotocol.errors import MosixError
 from omprotocol.node_names import is_host, parse_number
 from omprotocol.printable_text import printable
@@ -29,9 +30,25 @@ _Result = TypeVar("_Result")
 _PLAIN_SETTINGS = ("sigmig", "disclosure", "selected", "migfilter", "migpolicy", "miggroup")
 
 
+class _ByPid(Numbered):
+    """A directory of processes, which keeps a visitor in another PID namespace from acting on the wrong one.
+
+    One outside the daemon's namespace may read, as it may read this node's /proc.  `self` is right for everyone.
+    """
+
+    def names(self, visitor: Visitor) -> Iterable[str]:
+        return () if is_nested(visitor.pid) else super().names(visitor)
+
+    def entry(self, name: str, visitor: Visitor) -> TreeEntry | None:
+        if name.isdecimal() and is_nested(visitor.pid):
+            raise other_pid_namespace()
+        found = super().entry(name, visitor)
+        return found.read_only() if visitor.pid == 0 and isinstance(found, Fixed) else found
+
+
 def pid_directory(service: AdminService) -> Numbered:
     """`pid/`: one directory per local process, and `self` for the calling process."""
-    return Numbered(
+    return _ByPid(
         process_facts.all_pids,
         process_facts.exists,
         lambda pid: _process(service, pid),
@@ -131,7 +148,7 @@ def remote_directory(service: AdminService) -> Numbered:
         guest = guest_of(pid)
         return Fixed({}) if guest is None else _guest(service, guest)
 
-    return Numbered(lambda: [guest.pid for guest in migration.guests()], lambda pid: guest_of(pid) is not None, make)
+    return _ByPid(lambda: [guest.pid for guest in migration.guests()], lambda pid: guest_of(pid) is not None, make)
 
 
 def _guest(service: AdminService, guest: GuestHere) -> Fixed:

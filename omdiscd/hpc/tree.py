@@ -8,7 +8,7 @@ from __future__ import annotations
 import stat
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 
@@ -79,6 +79,12 @@ class Fixed(Directory):
 
     def entry(self, name: str, visitor: Visitor) -> TreeEntry | None:
         return self._entries.get(name)
+
+    def read_only(self) -> Fixed:
+        """The same directory, but none of its files can be written."""
+        return Fixed(
+            {name: replace(one, write=None) if isinstance(one, File) else one for name, one in self._entries.items()}
+        )
 
 
 class Numbered(Directory):
