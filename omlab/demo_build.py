@@ -49,11 +49,15 @@ class BuildResult(NamedTuple):
     outcome: str
 
 
+def project_files() -> dict[str, str]:
+    """The sources and the Makefile, by name."""
+    return {f"part{part}.c": _part(part) for part in range(1, FILES)} | {"main.c": _main(), "Makefile": _MAKEFILE}
+
+
 def write_project(node: Node) -> None:
     """Write the sources and the Makefile into the ordinary user's home directory."""
     node.run(["mkdir", _DIRECTORY], user=ORDINARY_USER)
-    files = {f"part{part}.c": _part(part) for part in range(1, FILES)} | {"main.c": _main(), "Makefile": _MAKEFILE}
-    for name, text in files.items():
+    for name, text in project_files().items():
         node.path_of(f"{_DIRECTORY}/{name}").write_text(text)
 
 

@@ -8,7 +8,7 @@ from typing import Literal
 from tests.vm.cache import CACHE, HERE, cached, call, digest, prune
 
 SUITES = {12: "bookworm", 13: "trixie"}
-Extra = Literal["", "newest-kernel", "polkit", "rpm"]
+Extra = Literal["", "newest-kernel", "unstable", "polkit", "rpm"]
 _EXTRAS = {
     "newest-kernel": """
         rm -r /boot/* /lib/modules/*
@@ -17,6 +17,14 @@ _EXTRAS = {
         apt-get update
         suite=$(apt-cache madison linux-image-amd64 | awk 'NR == 1 { print $6 }')
         apt-get install -y --no-install-recommends -t "${suite%/main}" linux-image-amd64
+    """,
+    "unstable": """
+        rm -r /boot/* /lib/modules/*
+        apt-get update
+        apt-get install -y --no-install-recommends default-jdk-headless
+        awk '{ $3 = "unstable"; print }' /etc/apt/sources.list >/etc/apt/sources.list.d/newer.list
+        apt-get update
+        apt-get install -y --no-install-recommends -t unstable linux-image-amd64 libc6 libc6-dev libc-bin
     """,
     "polkit": "apt-get update; apt-get install -y --no-install-recommends polkitd",
     "rpm": "apt-get update; apt-get install -y --no-install-recommends rpm",

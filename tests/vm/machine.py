@@ -29,6 +29,7 @@ class Spec:
 
     release: int = 12
     cpu: str = "Haswell-noTSX"
+    cores: int = 1
     installed: Installed = "checkout"
     cmdline: str = ""
     """Further arguments for the kernel."""

@@ -23,6 +23,8 @@ from tests.vm.images import boot_files, image
 from tests.vm.machine import PROGRAMS, Machine, Spec
 from tests.vm.waiting import wait_for
 
+# The kernel and the C library of Debian unstable.  With one core, all threads would have the same numbers for rseq.
+_UNSTABLE = Spec(13, cores=2, extra="unstable")
 PAIRS: dict[str, tuple[Spec, ...]] = {
     "12+12": (Spec(12), Spec(12)),
     "12+13": (Spec(12), Spec(13)),
@@ -31,6 +33,8 @@ PAIRS: dict[str, tuple[Spec, ...]] = {
     "ptrace": (Spec(13, cmdline="proc_mem.force_override=ptrace"), Spec(12, cpu="EPYC-Milan")),
     # The newest kernel that Debian serves against the oldest one. Node 2 also has polkit, which saves a boot.
     "newest": (Spec(13, extra="newest-kernel"), Spec(12, extra="polkit")),
+    "unstable": (_UNSTABLE, _UNSTABLE),
+    "unstable+13": (_UNSTABLE, Spec(13, cores=2), _UNSTABLE),
     # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
     "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
     # No XSAVE against XSAVE.
@@ -155,6 +159,7 @@ def booted(name: str, *, reuse: bool = False) -> Iterator[Pair]:
                 image=disk,
                 boot=boot_files(spec.release, spec.root, spec.extra),
                 cpu=spec.cpu,
+                cores=spec.cores,
                 cmdline=spec.cmdline,
                 cables=own_ends,
                 ssh_port=port,

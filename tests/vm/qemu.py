@@ -21,7 +21,16 @@ def free_port() -> int:
 
 
 def start(
-    number: int, *, files: Path, image: Path, boot: Path, cpu: str, cmdline: str, cables: list[int], ssh_port: int
+    number: int,
+    *,
+    files: Path,
+    image: Path,
+    boot: Path,
+    cpu: str,
+    cores: int,
+    cmdline: str,
+    cables: list[int],
+    ssh_port: int,
 ) -> subprocess.Popen[bytes]:
     """Boot machine `number` from an overlay of `image` and the kernel in `boot`. Its files begin with `files`.
 
@@ -31,9 +40,10 @@ def start(
     call("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image, f"{files}.qcow2")
     command = [
         *("setpriv", "--pdeathsig", "KILL", "qemu-system-x86_64"),
-        *("-accel", "tcg", "-m", "2048", "-nodefaults", "-display", "none", "-no-shutdown"),
+        # With a thread for each core, one may run code that another has patched, and the kernel panics at an int3.
+        *("-accel", "tcg,thread=single", "-m", "2048", "-nodefaults", "-display", "none", "-no-shutdown"),
         # With ERMS, the kernel and libc copy memory by `rep movsb`, which qemu emulates byte by byte.
-        *("-cpu", f"{cpu},-erms"),
+        *("-cpu", f"{cpu},-erms", "-smp", str(cores)),
         *("-machine", "pc,i8042=off", "-kernel", str(kernel), "-initrd", str(initrd)),
         *("-append", f"root=/dev/vda rw console=ttyS0 quiet systemd.hostname=node{number} {_FASTER} {cmdline}"),
         *("-serial", f"file:{files}.console", "-qmp", f"unix:{files}.qmp,server=on,wait=off"),

@@ -30,9 +30,9 @@ def catchers_ended(home: Machine) -> int:
     return home.root("journalctl -b -o cat -u omdiscd").count("placement.catcher_ended")
 
 
-def builds_on_both(home: Machine, host: Machine, make: str = "make") -> None:
+def builds_on_both(home: Machine, host: Machine, make: str = "make", write_project: str = WRITE_PROJECT) -> None:
     build = BUILD.format(make=make)
-    home.user(WRITE_PROJECT)
+    home.user(write_project)
     alone = home.user(build, timeout=3 * PATIENCE_S)
     home.configure(balancing={"automatic": True})
     wait_for("the catcher", lambda: home.run("grep -qsx om-catcher /proc/[0-9]*/comm").status == 0, pause=2)

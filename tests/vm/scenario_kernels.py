@@ -75,6 +75,12 @@ def test_two_rows_of_every_group_pass_on_the_oldest_kernel(pair: Pair) -> None:
     assert not_passed(run(one, sample.PARTIES, two.number, "home")) == {}
 
 
+@on("unstable")
+def test_two_rows_of_every_group_pass_on_the_newest_kernel(pair: Pair) -> None:
+    one, two = pair
+    assert not_passed(run(one, sample.PARTIES, two.number, "home")) == {}
+
+
 def assert_in_place_both_ways(pair: Pair, party: list[str]) -> None:
     def round_trip(home: Machine, host: Machine) -> None:
         assert run(home, [party], host.number, "home") == dict.fromkeys(party, IN_PLACE)

@@ -1,4 +1,4 @@
-"""worker.py KIND: works for ever, checks its results and numbers its lines. SIGUSR1 makes it exit with 7."""
+"""worker.py KIND...: works for ever, checks its results and numbers its lines. SIGUSR1 makes it exit with 7."""
 
 import hashlib
 import itertools
@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Iterator
 
 
@@ -35,6 +36,16 @@ def threads() -> Iterator[None]:
         worker.start()
     for _ in idle():
         assert all(worker.is_alive() for worker in workers)
+        yield
+
+
+def forks() -> Iterator[None]:
+    warnings.simplefilter("ignore", DeprecationWarning)  # about a fork beside threads
+    for _ in idle():
+        if not (child := os.fork()):
+            time.sleep(0.05)
+            os._exit(5)
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 5
         yield
 
 
@@ -73,6 +84,6 @@ def large() -> Iterator[None]:
 
 
 signal.signal(signal.SIGUSR1, lambda *_: sys.exit(7))
-work = {"idle": idle, "busy": busy, "threads": threads, "shared": shared, "large": large}[sys.argv[1]]
-for number, _ in zip(itertools.count(1), work()):
+work = {"idle": idle, "busy": busy, "threads": threads, "forks": forks, "shared": shared, "large": large}
+for number, *_ in zip(itertools.count(1), *(work[kind]() for kind in sys.argv[1:])):
     print(number, flush=True)
