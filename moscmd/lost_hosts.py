@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from pathlib import Path
 
 from moscmd.process_places import Places, ask_places
+from omprotocol.proc_stat import ProcStat
 from omprotocol.recovery_notices import kept_files_notice
 
 LOOK_S = 10.0
@@ -42,5 +42,5 @@ def _stuck(places: Places) -> set[int]:
 def _is_ours(pid: int) -> bool:
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
         while pid and pid != os.getpid():
-            pid = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
+            pid = ProcStat.read(pid).ppid
     return pid == os.getpid()

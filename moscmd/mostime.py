@@ -30,6 +30,7 @@ from moscmd.mostime_report import CommandTimes, lines_of, name_refusals, summary
 from moscmd.wide import WIDE_VARIABLE
 from omprotocol.control import request
 from omprotocol.errors import MosixError
+from omprotocol.proc_stat import ProcStat
 from omprotocol.timeouts import scaled
 
 ANSWER_S = scaled(5.0)
@@ -38,7 +39,6 @@ ORPHANS_S = 1.0
 _POLL_S = 0.01
 _PR_SET_CHILD_SUBREAPER = 36
 _OF_THE_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
-_CHILDRENS_TICKS = slice(13, 15)  # cutime and cstime in proc_pid_stat(5), counted from the state
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -110,9 +110,9 @@ def _name_refusals(summary: dict[str, Any]) -> None:
 
 def _cpu_times() -> tuple[float, float]:
     """At home and away.  The kernel counts only the first.  The shims add the other to what the C library returns."""
-    ticks = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[_CHILDRENS_TICKS]
+    ticks = ProcStat.read("self").childrens_ticks
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    home_s = sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+    home_s = ticks / os.sysconf("SC_CLK_TCK")
     return home_s, used.ru_utime + used.ru_stime - home_s
 
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from moscmd.process_places import Places
+from omprotocol.proc_stat import ProcStat
 from omprotocol.process_rows import local_pids
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
@@ -86,13 +87,10 @@ class ProcessReader:
         after: dict[tuple[int, int], float],
         with_arguments: bool,
     ) -> Process:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as stat:
-            line = stat.read()
-        closing = line.rindex(")")
-        fields = line[closing + 2 :].split()
+        fields = ProcStat.read(pid)
         place = places.of(pid)
-        time_s = (int(fields[11]) + int(fields[12])) / TICKS_PER_S if place.cpu_s is None else place.cpu_s
-        start_ticks = int(fields[19])
+        time_s = fields.cpu_ticks / TICKS_PER_S if place.cpu_s is None else place.cpu_s
+        start_ticks = fields.start_ticks
         key = (pid, start_ticks)
         after[key] = time_s
         if key in self._before and elapsed_s > 0:
@@ -101,18 +99,18 @@ class ProcessReader:
             used = time_s / elapsed_s if elapsed_s > 0 else 0.0
         else:
             used = time_s / max(uptime_s - start_ticks / TICKS_PER_S, 1.0)
-        rss_bytes = int(fields[21]) * PAGE_BYTES if place.rss_bytes is None else place.rss_bytes
-        command = line[line.index("(") + 1 : closing]
+        rss_bytes = fields.rss * PAGE_BYTES if place.rss_bytes is None else place.rss_bytes
+        command = fields.command
         return Process(
             pid=pid,
             user=user_name(os.stat(f"/proc/{pid}").st_uid),
             node=places.node(pid),
             nmigs=place.nmigs,
             lock=place.lock,
-            state=fields[0],
-            priority=int(fields[15]),
-            nice=int(fields[16]),
-            vsize_bytes=int(fields[20]),
+            state=fields.state,
+            priority=fields.priority,
+            nice=fields.nice,
+            vsize_bytes=fields.vsize,
             rss_bytes=rss_bytes,
             cpu_percent=max(0.0, 100.0 * used),
             mem_percent=100.0 * rss_bytes / self._memory_bytes,

@@ -11,6 +11,7 @@ import time
 from collections.abc import Mapping
 
 from moscmd.process_places import ProcessPlace
+from omprotocol.proc_stat import ProcStat
 
 
 def use_of(place: ProcessPlace, pid: int) -> dict[str, str]:
@@ -44,8 +45,7 @@ def with_fields(line: str, fields: Mapping[str, re.Match[str]], use: dict[str, s
 
 def _age_s(pid: int) -> float:
     try:
-        with open(f"/proc/{pid}/stat", "rb") as stat:
-            ticks = int(stat.read().rpartition(b")")[2].split()[19])
+        ticks = ProcStat.read(pid).start_ticks
     except (OSError, ValueError, IndexError):
         return 1.0
     return max(1.0, time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK"))

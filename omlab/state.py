@@ -14,6 +14,8 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from omprotocol.proc_stat import ProcStat
+
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,40}")
 
 
@@ -51,12 +53,12 @@ class LabProcess:
 
 def _start_ticks(pid: int) -> int:
     try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        fields = ProcStat.read(pid)
     except OSError as error:
         raise ProcessLookupError(f"no process {pid}") from error
-    if fields[0] in "ZX":
+    if fields.state in "ZX":
         raise ProcessLookupError(f"process {pid} has ended")
-    return int(fields[19])
+    return fields.start_ticks
 
 
 @dataclass(frozen=True)

@@ -14,6 +14,7 @@ from functools import lru_cache
 from typing import Any
 
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.proc_stat import ProcStat
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -99,11 +100,11 @@ class ProcessLook:
         uptime_s: float,
         after: dict[tuple[int, int], tuple[float, float]],
     ) -> ProcessRow | None:
-        name, fields = _stat(pid)
-        if int(fields[6]) & KERNEL_THREAD:
+        fields = ProcStat.read(pid)
+        if fields.flags & KERNEL_THREAD:
             return None
-        start, cpu_s, rss = int(fields[19]), place.get("cpu_s"), place.get("rss_bytes")
-        time_s = (int(fields[11]) + int(fields[12])) / TICKS_PER_S if cpu_s is None else float(cpu_s)
+        start, cpu_s, rss = fields.start_ticks, place.get("cpu_s"), place.get("rss_bytes")
+        time_s = fields.cpu_ticks / TICKS_PER_S if cpu_s is None else float(cpu_s)
         before = self._before.get((pid, start))
         if before is None:
             used = time_s / max(uptime_s - start / TICKS_PER_S, 1.0)
@@ -121,13 +122,13 @@ class ProcessLook:
             nmigs=int(place.get("nmigs", 0)),
             lock=place.get("lock") is True,
             cantmove=", ".join(map(str, reasons))[:COMMAND_CHARACTERS] if isinstance(reasons, list) else "",
-            state=fields[0],
-            nice=int(fields[16]),
+            state=fields.state,
+            nice=fields.nice,
             cpu_percent=round(max(0.0, 100.0 * used), 1),
-            rss_bytes=int(fields[21]) * PAGE_BYTES if rss is None else int(rss),
+            rss_bytes=fields.rss * PAGE_BYTES if rss is None else int(rss),
             time_s=round(time_s, 2),
-            name=name,
-            command=command_line(pid) or name,
+            name=fields.command,
+            command=command_line(pid) or fields.command,
             guest=int(place.get("guest", 0)),
             home_pid=int(place.get("home_pid", 0)),
             waiting=place.get("waiting") is True,
@@ -176,16 +177,8 @@ def owner_of(pid: int) -> int:
 def same_process(pid: int, start: int) -> None:
     """Raise MosixError `no-such-process` unless this PID still has the start time `start`."""
     try:
-        _, fields = _stat(pid)
-        if int(fields[19]) == start:
+        if ProcStat.read(pid).start_ticks == start:
             return
     except (OSError, ValueError, IndexError):
         pass
     raise MosixError("no-such-process", f"Process {pid} has ended.", EXIT_NOT_FOUND)
-
-
-def _stat(pid: int) -> tuple[str, list[str]]:
-    with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as stat:
-        line = stat.read()
-    closing = line.rindex(")")
-    return line[line.index("(") + 1 : closing], line[closing + 2 :].split()

@@ -12,11 +12,11 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.cached_stat import size_and_mtime
 from migrated.probe.status import read_auxv
+from omprotocol.proc_stat import ProcStat
 
 COMMAND_LIMIT_BYTES: Final = 120 << 10
 """For arguments and environment together."""
 _AT_SECURE, _AT_EXECFN = 23, 31
-_ARGUMENTS, _ENVIRONMENT, _END = 45, 47, 48  # indexes into the fields of /proc/PID/stat
 _FIRST_LINE_BYTES: Final = 256  # BINPRM_BUF_SIZE
 _FIRST_LINE: Final = re.compile(rb"#![ \t]*([^ \t\n\0]+)[ \t]*([^\n\0]*)")
 _OWN_TREES: Final = (b"/proc/", b"/dev/", b"/sys/")
@@ -34,12 +34,12 @@ class ExecCall(NamedTuple):
     script: FileVersion | None
 
 
-def read_exec_call(pid: int, stat: list[str]) -> ExecCall:
+def read_exec_call(pid: int, stat: ProcStat) -> ExecCall:
     """The call of a process with these `stat_fields`.  Raises StaysHome, OSError."""
     auxiliary = dict(struct.iter_unpack("=QQ", read_auxv(pid)))
     if auxiliary[_AT_SECURE]:
         raise StaysHome(NotPlaced.START_PRIVILEGED())
-    start, middle, end = (int(stat[index]) for index in (_ARGUMENTS, _ENVIRONMENT, _END))
+    start, middle, end = stat.arg_start, stat.env_start, stat.env_end
     if end - start > COMMAND_LIMIT_BYTES:
         raise StaysHome(NotPlaced.START_TOO_LARGE(what="arguments and variables"))
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:

@@ -90,10 +90,10 @@ def describe(pid: int) -> ProgramStart:
 
 def _describe(pid: int) -> ProgramStart:
     status, stat = status_fields(pid), stat_fields(pid)
-    if "Umask" not in status or stat[0] in "ZX":
+    if "Umask" not in status or stat.state in "ZX":
         raise ProcessVanished(pid)
     owner = owner_of(status)
-    ppid, pgid, sid, tty_device, foreground_pgid = map(int, stat[1:6])
+    ppid, pgid, sid, tty_device, foreground_pgid = stat.ppid, stat.pgrp, stat.session, stat.tty_nr, stat.tpgid
     check_confinement(pid, status)  # first, because root of a user namespace has capabilities too
     _check_privileges(pid, owner, status)
     check_signals(status)
@@ -110,7 +110,7 @@ def _describe(pid: int) -> ProgramStart:
         ppid=ppid,
         pgid=pgid,
         sid=sid,
-        start_ticks=int(stat[19]),
+        start_ticks=stat.start_ticks,
         owner=owner,
         **read_exec_call(pid, stat)._asdict(),
         descriptors=descriptors,
@@ -118,7 +118,7 @@ def _describe(pid: int) -> ProgramStart:
         tty_device=tty_device & 0xFFFFFFFF,
         foreground_pgid=foreground_pgid,
         umask=int(status["Umask"], 8),
-        nice=int(stat[16]),
+        nice=stat.nice,
         blocked_signals=int(status["SigBlk"], 16),
         ignored_signals=int(status["SigIgn"], 16),
         rlimits=[(_signed(soft), _signed(hard)) for soft, hard in rlimits.values()],

@@ -41,7 +41,7 @@ _PR_SET_DUMPABLE: Final = 4
 _SIGINFO: Final = struct.Struct("=i124x")
 _SIGNAL_CODE: Final = struct.Struct("=8xi")
 _UNCONFINED_MAX: Final = 4096
-_unconfined: set[tuple[int, str]] = set()
+_unconfined: set[tuple[int, int]] = set()
 """The origins (see `origin_of`) of processes that were found in no sandbox."""
 
 

@@ -21,9 +21,6 @@ from migrated.ptrace.tracee import Tracee
 
 _PR_SET_NAME, _PR_SET_MM, _PR_SET_MM_MAP = 15, 35, 14
 _MAP = struct.Struct("=12QIi")  # struct prctl_mm_map
-_BEFORE_BREAK = (23, 24, 42, 43, 44)
-"""Indexes of start_code, end_code, start_data, end_data and start_brk in the result of `read_stat`."""
-_STACK, _ENVIRONMENT = 25, (47, 48)
 _NAME_BYTES = 15
 LINE_BYTES = 3000
 _SCRATCH_AT, _LINE_AT = len(CODE), PAGE_BYTES - LINE_BYTES
@@ -73,7 +70,7 @@ def show_own_arguments(deputy: Tracee, record: Deputy) -> None:
 def _point_at(tracee: Tracee, deputy: Deputy, start: int, end: int) -> None:
     """Set the address range of the command line. PR_SET_MM_MAP sets the whole layout, so pass the rest unchanged."""
     stat = read_stat(deputy.pid)
-    layout = [int(stat[field]) for field in _BEFORE_BREAK]
-    layout += [tracee.call(Call.BRK, 0), int(stat[_STACK]), start, end, *(int(stat[field]) for field in _ENVIRONMENT)]
+    layout = [stat.startcode, stat.endcode, stat.start_data, stat.end_data, stat.start_brk]
+    layout += [tracee.call(Call.BRK, 0), stat.startstack, start, end, stat.env_start, stat.env_end]
     tracee.write(deputy.code + _SCRATCH_AT, _MAP.pack(*layout, 0, 0, -1))  # no auxiliary vector, no executable
     tracee.call(Call.PRCTL, _PR_SET_MM, _PR_SET_MM_MAP, deputy.code + _SCRATCH_AT, _MAP.size, 0)

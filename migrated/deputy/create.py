@@ -40,9 +40,6 @@ _MADV_DONTNEED, _MADV_DONTNEED_LOCKED = 4, 24
 # uses the same numbers cannot be restored in place.
 _FD_CEILING = 1024
 _OWN_FDS = 3
-START_TICKS = 19
-"""Index of the start time (field 22 of proc_pid_stat(5)) in the result of `read_stat`."""
-_ARGUMENTS_START, _ARGUMENTS_END = 45, 46
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
 _CODE_HINT = 0x7FFB_FF78_0000
@@ -253,8 +250,8 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
     fault("ready")
     stat = read_stat(pid)
     return Deputy(
-        start_ticks=int(stat[START_TICKS]),
-        arguments=(int(stat[_ARGUMENTS_START]), int(stat[_ARGUMENTS_END])),
+        start_ticks=stat.start_ticks,
+        arguments=(stat.arg_start, stat.arg_end),
         was_stopped=bool(main.stop_signal or main.swallowed),
         death_signal=death_signal,
         pid=pid,
@@ -393,7 +390,7 @@ def start_copy_of_deputy(child: Tracee, parent: Deputy) -> Deputy:
         threads=[],
         pending=[],
         pending_codes=[],
-        start_ticks=int(read_stat(child.tid)[START_TICKS]),
+        start_ticks=read_stat(child.tid).start_ticks,
     )
     take_unsent(child.tid, record.stack)  # it is its parent's
     run_as_deputy([child], record)

@@ -83,7 +83,7 @@ def _until_harmless(pid: int, tracee: Tracee, deadline: float) -> None:
     while not _has_stopped(pid, tracee):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the next wait reports its end
             call = read_syscall(tracee.tid)
-            if read_stat(tracee.tid)[0] == "D" and not call.is_running and call.number != Call.FCNTL:
+            if read_stat(tracee.tid).state == "D" and not call.is_running and call.number != Call.FCNTL:
                 return
         if time.monotonic() > deadline:
             raise TimeoutError(f"process {pid}, which uses a file that it has locked, did not stop")

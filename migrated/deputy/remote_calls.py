@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.deputy.create import START_TICKS, Deputy, check_is_deputy
+from migrated.deputy.create import Deputy, check_is_deputy
 from migrated.probe.maps import read_stat
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
@@ -52,7 +52,7 @@ def run_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], _Result])
     Blocks for about a millisecond. Raises ProcessGone, TimeoutError, OSError (it has another tracer), and whatever
     `action` raises.
     """
-    if int(read_stat(pid)[START_TICKS]) != deputy.start_ticks:  # the deputy has exited and its PID was reused
+    if read_stat(pid).start_ticks != deputy.start_ticks:  # the deputy has exited and its PID was reused
         raise ProcessGone(pid)
     tracee = Tracee(pid)
     try:

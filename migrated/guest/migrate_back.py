@@ -41,7 +41,7 @@ from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.relatives import is_exiting
 from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.probe.sched_attributes import read_attributes
-from migrated.probe.status import EXIT_CODE, ProcessVanished, children_or_empty, is_32_bit, read_facts, state_of
+from migrated.probe.status import ProcessVanished, children_or_empty, is_32_bit, read_facts, state_of
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
@@ -203,8 +203,8 @@ def _zombies(living: list[int]) -> dict[int, int]:
     for child in (child for pid in living for child in children_or_empty(pid)):
         with contextlib.suppress(ProcessGone):
             fields = read_stat(child)
-            if fields[0] == "Z":
-                found[_own_number(child, "NSpid")] = int(fields[EXIT_CODE])
+            if fields.state == "Z":
+                found[_own_number(child, "NSpid")] = fields.exit_code
     return found
 
 

@@ -54,7 +54,7 @@ def _ids(pid: int) -> Iterator[int]:
 def _use(pid: int) -> tuple[float, int]:
     with contextlib.suppress(ProcessVanished, OSError, ValueError, IndexError):
         fields = stat_fields(pid)
-        return (int(fields[11]) + int(fields[12])) / _CLOCK_TICKS, int(fields[21]) * _PAGE_BYTES
+        return fields.cpu_ticks / _CLOCK_TICKS, fields.rss * _PAGE_BYTES
     return 0.0, 0
 
 

@@ -18,7 +18,7 @@ _NAMESPACES = {"user": "user", "mnt": "mount", "net": "network", "uts": "UTS", "
 
 def read_confinement(pid: int) -> list[str]:
     """Describe each restriction for the user; the list is empty for almost every process. Raises ProcessGone."""
-    parent = int(read_stat(pid)[1])
+    parent = read_stat(pid).ppid
     try:
         found = [
             f"it has a {word} namespace of its own"

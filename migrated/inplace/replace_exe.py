@@ -30,8 +30,6 @@ from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.tracee import Tracee
 from omprotocol.reason import Reason
 
-_BOUNDS = (23, 24, 42, 43, 44, 25, 45, 46, 47, 48)
-"""Indexes in the result of `read_stat`: code, data, start of heap and stack, arguments, environment."""
 _BEFORE_BREAK, _ARGUMENTS = 5, slice(6, 8)
 _PR_SET_MM, _PR_SET_MM_MAP = 35, 14
 _MAP = struct.Struct("=12QIi")  # struct prctl_mm_map
@@ -134,4 +132,5 @@ def _set_mm_map(main: Tracee, deputy: Deputy, state: BodyState) -> None:
 
 def _bounds(pid: int) -> list[int]:
     stat = read_stat(pid)
-    return [int(stat[field]) for field in _BOUNDS]
+    before_break = stat.startcode, stat.endcode, stat.start_data, stat.end_data, stat.start_brk
+    return [*before_break, stat.startstack, stat.arg_start, stat.arg_end, stat.env_start, stat.env_end]

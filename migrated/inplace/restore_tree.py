@@ -203,7 +203,7 @@ class TreeRestore:
 def _end(pid: int, deputy: Deputy, status: int) -> None:
     """Make a deputy exit with the wait status of its body, and wait until it is a zombie or gone."""
     with contextlib.suppress(ProcessGone, ProcessLookupError):
-        if read_stat(pid)[0] in "ZX":
+        if read_stat(pid).state in "ZX":
             return
         os.kill(pid, signal.SIGCONT)  # its body may have been killed while it was stopped
         channel = DeputyChannel.open(pid, deputy)
@@ -215,7 +215,7 @@ def _end(pid: int, deputy: Deputy, status: int) -> None:
         finally:
             channel.close()
         deadline = time.monotonic() + _EXIT_TIMEOUT_S
-        while read_stat(pid)[0] not in "ZX":
+        while read_stat(pid).state not in "ZX":
             if time.monotonic() > deadline:
                 raise InPlaceRestoreFailed(pid, "it does not end")
             time.sleep(_POLL_S)

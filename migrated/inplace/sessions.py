@@ -14,13 +14,12 @@ from migrated.core.errors import ProcessGone
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import Call
 from migrated.probe.maps import own_id, read_stat, read_status
-from migrated.probe.status import EXIT_SIGNAL, is_stop_told
+from migrated.probe.status import is_stop_told
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.scratch import call_with_path, scratch_in
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from omprotocol.reason import Reason
 
-_PARENT, _TERMINAL = 1, 4
 _TO_CONTROL = os.O_RDONLY | os.O_NONBLOCK
 
 
@@ -31,12 +30,12 @@ def read_relations(pids: Iterable[int]) -> dict[int, ProcessRelations]:
         with contextlib.suppress(ProcessGone):  # it was killed, which the snapshot will notice
             stat, status = read_stat(pid), read_status(pid)
             found[own_id(status, "NSpid")] = ProcessRelations(
-                parent=own_id(read_status(int(stat[_PARENT])), "NSpid"),
+                parent=own_id(read_status(stat.ppid), "NSpid"),
                 group=own_id(status, "NSpgid"),
                 session=own_id(status, "NSsid"),
-                has_terminal=stat[_TERMINAL] != "0",
+                has_terminal=stat.tty_nr != 0,
                 is_stop_told=is_stop_told(stat),
-                exit_signal=int(stat[EXIT_SIGNAL]),
+                exit_signal=stat.exit_signal,
             )
     return found
 
@@ -71,7 +70,7 @@ def parent_reasons(kin: Mapping[int, ProcessRelations], pids: Iterable[int], end
 
     A deputy whose parent is in `ending` is exempt: it is reparented when that parent exits. Raises ProcessGone.
     """
-    parents = {pid: int(read_stat(pid)[_PARENT]) for pid in pids if kin[pid].parent in kin}
+    parents = {pid: read_stat(pid).ppid for pid in pids if kin[pid].parent in kin}
     return [
         WhyNotBack.ADOPTED(member=pid)
         for pid, parent in parents.items()
@@ -102,4 +101,4 @@ def join_group_or_session(deputy: Tracee, body: ProcessRelations) -> None:
 
 def has_terminal(pid: int) -> bool:
     """Whether a process of this machine has a controlling terminal. Raises ProcessGone."""
-    return read_stat(pid)[_TERMINAL] != "0"
+    return read_stat(pid).tty_nr != 0

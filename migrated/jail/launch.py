@@ -221,5 +221,4 @@ def _wait_for_eof(fd: int) -> None:
 
 
 def _parent_of(pid: int) -> int:
-    _, fields = read_stat_line(pid)
-    return int(fields[1])
+    return read_stat_line(pid).ppid

@@ -25,9 +25,6 @@ NAMES: Final = frozenset(
 )
 """The names of all helpers."""
 _PR_SET_NAME: Final = 15
-_ARGUMENTS: Final = slice(45, 47)
-"""arg_start and arg_end of proc_pid_stat(5), counted from the state."""
-_ENVIRONMENT: Final = slice(47, 49)
 
 
 class _Title:
@@ -37,7 +34,8 @@ class _Title:
     but not its PID namespace, has no entry in the jail's /proc.
     """
 
-    start, end = map(int, read_stat_line("self")[1][_ARGUMENTS])
+    stat = read_stat_line("self")
+    start, end = stat.arg_start, stat.arg_end
     subject = ""
 
 
@@ -54,8 +52,8 @@ def set_title(role: str, subject: str | None = None) -> None:
 
 def erase_initial_environment() -> None:
     """Overwrite the variables that this process got at exec, which `ps e` shows.  They must have been unset."""
-    start, end = map(int, read_stat_line("self")[1][_ENVIRONMENT])
-    ctypes.memset(start, 0, end - start)
+    stat = read_stat_line("self")
+    ctypes.memset(stat.env_start, 0, stat.env_end - stat.env_start)
 
 
 def is_helper(tid: int, *roles: str) -> bool:

@@ -15,11 +15,12 @@ from typing import BinaryIO, NamedTuple
 
 from migrated.core.watched_threads import GROUP_STOPPED
 from migrated.core.x86 import PAGE_BYTES
+from omprotocol.proc_stat import ProcStat
 
 TaskPath = int | str
 """A directory below /proc: a process or thread id, "self", or "PID/task/TID"."""
 
-_STAT_BYTES = _PATH_MAX = 4096
+_PATH_MAX = 4096
 _CHUNK_BYTES = 1 << 15
 _POSITION_BYTES = 64
 _OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
@@ -82,18 +83,12 @@ def has_other_user_namespace(task: TaskPath) -> bool:
     return not os.path.samefile(f"/proc/{task}/ns/user", "/proc/self/ns/user")
 
 
-def read_stat_line(task: TaskPath) -> tuple[bytes, list[str]]:
-    """The command name, and the fields after it: index 0 is the state, field 3 of proc_pid_stat(5)."""
-    name, fields = split_stat_line(read_proc(task, "stat", _STAT_BYTES))
-    if task in GROUP_STOPPED and fields[0] == "t":
-        fields[0] = "T"
-    return name, fields
-
-
-def split_stat_line(line: bytes) -> tuple[bytes, list[str]]:
-    """Like `read_stat_line`, for the contents of the file."""
-    head, _, rest = line.rpartition(b")")
-    return head.partition(b"(")[2], rest.decode().split()
+def read_stat_line(task: TaskPath) -> ProcStat:
+    """Like `ProcStat.read`, but a thread that this process traces only for SIGILL shows a group stop as untraced."""
+    stat = ProcStat.read(task)
+    if task in GROUP_STOPPED and stat.state == "t":
+        stat.fields[0] = "T"
+    return stat
 
 
 def stat_path(task: TaskPath) -> str:

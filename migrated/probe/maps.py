@@ -20,6 +20,7 @@ from migrated.linux.procfs import fields_of, read_proc, read_stat_line, status_f
 from migrated.probe.paths import read_own_text
 from migrated.probe.shared_readings import read_once_per_survey
 from migrated.probe.status import read_lines
+from omprotocol.proc_stat import ProcStat
 
 VDSO, VVAR = "[vdso]", "[vvar]"
 SPECIAL = frozenset({VDSO, VVAR, "[vvar_vclock]", "[vsyscall]", "[uprobes]"})
@@ -260,21 +261,21 @@ def own_id(status: dict[str, str], what: str) -> int:
     return int(status[what].split()[-1])
 
 
-def read_stat(pid: int, tid: int = 0) -> list[str]:
-    """The fields of /proc/PID/stat, or those of one thread, after the name: 0 is the state (field 3 of proc(5))."""
+def read_stat(pid: int, tid: int = 0) -> ProcStat:
+    """The fields of /proc/PID/stat, or those of one thread.  Raises ProcessGone."""
     with as_process_gone(pid):
-        return read_stat_line(f"{pid}/task/{tid}" if tid else pid)[1]
+        return read_stat_line(f"{pid}/task/{tid}" if tid else pid)
 
 
 def argument_range(pid: int) -> tuple[int, int]:
-    """Start and end of argv and environ, as ps reads them (fields 48 and 51 of proc(5))."""
+    """Start and end of argv and environ, as ps reads them."""
     fields = read_stat(pid)
-    return int(fields[45]), int(fields[48])
+    return fields.arg_start, fields.env_end
 
 
 def heap_start(pid: int) -> int:
-    """The address above which brk(2) grows the heap (field 47 of proc(5))."""
-    return int(read_stat(pid)[44])
+    """The address above which brk(2) grows the heap."""
+    return read_stat(pid).start_brk
 
 
 def read_timers(pid: int) -> list[dict[str, str]]:

@@ -12,7 +12,6 @@ from migrated.core.refusals import of_child
 from migrated.linux.libc import libc
 from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import (
-    EXIT_SIGNAL,
     ProcessStatus,
     ProcessVanished,
     children,
@@ -62,7 +61,7 @@ def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[Reas
 def exit_signal_reason(child: int) -> Reason:
     """A refusal reason if the child's exit signal is not SIGCHLD, as its copy's would be; otherwise ""."""
     with contextlib.suppress(ProcessVanished):
-        if int(stat_fields(child)[EXIT_SIGNAL]) != signal.SIGCHLD:
+        if stat_fields(child).exit_signal != signal.SIGCHLD:
             return Why.CHILD_EXIT_SIGNAL()
     return NO_REASON
 
@@ -100,14 +99,14 @@ def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
     for pid in possible_holders(_groups_of, left):
         if pid not in tree:
             with contextlib.suppress(ProcessVanished):
-                state, parent, group = stat_fields(pid)[:3]
-                if state != "Z" or int(parent) not in tree:
-                    left.discard(int(group))
+                stat = stat_fields(pid)
+                if stat.state != "Z" or stat.ppid not in tree:
+                    left.discard(stat.pgrp)
     return groups - left
 
 
 def _groups_of(pid: int) -> list[int]:
-    return [int(stat_fields(pid)[2])]
+    return [stat_fields(pid).pgrp]
 
 
 def is_outside(pid: int, pids: Container[int]) -> bool:
@@ -144,7 +143,7 @@ def is_exiting(pid: int) -> bool:
     """Whether the process has begun to exit, but is not a zombie yet.  The freezer does not stop it then."""
     with contextlib.suppress(ProcessVanished):
         fields = stat_fields(pid)
-        return fields[0] not in "ZX" and bool(int(fields[_FLAGS]) & _PF_EXITING)
+        return fields.state not in "ZX" and bool(fields.flags & _PF_EXITING)
     return False
 
 
@@ -164,7 +163,7 @@ def only_waits_for(pid: int, pids: Container[int]) -> bool:
 
 def is_forked(pid: int) -> bool:
     """Whether the process has not called execve(2) since its fork.  Raises ProcessVanished."""
-    return bool(int(stat_fields(pid)[_FLAGS]) & _FORKED_WITHOUT_EXEC)
+    return bool(stat_fields(pid).flags & _FORKED_WITHOUT_EXEC)
 
 
 def is_forked_worker(pid: int) -> bool:

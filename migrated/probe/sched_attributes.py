@@ -67,7 +67,7 @@ def read_attributes(pids: Iterable[int], affinities: Mapping[int, list[int]] | N
                 one = attributes_of_thread(tid)
                 one.processors = asked_for(allowed, allowed if allowed >= everywhere else available, before)
                 if tid == pid:
-                    one.is_stopped, one.is_stop_told = stat[0] == "T", is_stop_told(stat)
+                    one.is_stopped, one.is_stop_told = stat.state == "T", is_stop_told(stat)
                     add_process_attributes(pid, one)
                 found[innermost_id(tid)] = one
     return found
@@ -98,7 +98,7 @@ def _arrived_with(tid: int, pid: int, affinities: Mapping[int, list[int]]) -> li
         while (own := innermost_id(tid)) not in affinities:
             if own == 1:
                 return []
-            tid = pid = pid if tid != pid else int(stat_fields(pid)[1])
+            tid = pid = pid if tid != pid else stat_fields(pid).ppid
         return affinities[own]
     return []
 

@@ -25,6 +25,7 @@ from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_fi
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import UNKNOWN, ProgramProfile, profile_of
 from omprotocol.paths import Paths
+from omprotocol.proc_stat import ProcStat
 
 _LINE_BYTES = 256
 _OPEN_FLAGS_AT: Final = dict(zip(numbers_of("open openat open_by_handle_at"), (1, 2, 2), strict=True))
@@ -49,8 +50,6 @@ _LIMITS = (
 )
 _INFINITY = (1 << 64) - 1
 _NAMESPACES = ("pid", "mnt", "net", "ipc", "uts", "user")
-EXIT_SIGNAL, EXIT_CODE = 35, 49
-"""Fields 38 and 52 of proc_pid_stat(5), counted from the state."""
 WORDS_IN_CALL: Final = 9
 """Words in /proc/TID/syscall of a thread that is in a system call."""
 
@@ -161,21 +160,21 @@ class SyscallState(NamedTuple):
 def read_facts(pid: int) -> ProcessStatus:
     """Read the facts of `pid`.  Raises ProcessVanished."""
     try:
-        name, fields = read_stat_line(pid)
+        fields = read_stat_line(pid)
         status = status_fields(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
     return ProcessStatus(
         pid=pid,
-        start_ticks=int(fields[19]),
-        comm=name.decode(errors="replace"),
-        state=fields[0],
-        ppid=int(fields[1]),
-        pgid=int(fields[2]),
-        sid=int(fields[3]),
-        tty_device=int(fields[4]) & 0xFFFFFFFF,
-        foreground_pgid=int(fields[5]),
-        threads=int(fields[17]),
+        start_ticks=fields.start_ticks,
+        comm=fields.command,
+        state=fields.state,
+        ppid=fields.ppid,
+        pgid=fields.pgrp,
+        sid=fields.session,
+        tty_device=fields.tty_nr & 0xFFFFFFFF,
+        foreground_pgid=fields.tpgid,
+        threads=fields.num_threads,
         uids=_four(status["Uid"]),
         gids=_four(status["Gid"]),
         groups=tuple(int(word) for word in status.get("Groups", "").split()),
@@ -185,9 +184,9 @@ def read_facts(pid: int) -> ProcessStatus:
         shared_bytes=_kilobytes(status.get("RssShmem", "0 kB")),
         rss_bytes=_kilobytes(status.get("VmRSS", "0 kB")),
         size_bytes=_kilobytes(status.get("VmSize", "0 kB")),
-        policy=int(fields[38]),
-        cpu_ticks=int(fields[11]) + int(fields[12]),
-        kernel_thread="VmSize" not in status and fields[0] not in "ZX",
+        policy=fields.policy,
+        cpu_ticks=fields.cpu_ticks,
+        kernel_thread="VmSize" not in status and fields.state not in "ZX",
         swap_bytes=_kilobytes(status.get("VmSwap", "0 kB")),
         file_bytes=_kilobytes(status.get("RssFile", "0 kB")),
     )
@@ -230,14 +229,14 @@ def security_label(task: TaskPath) -> str:
 def state_of(pid: int) -> str:
     """The state letter that ps shows for the process; "X" if it is gone."""
     try:
-        return stat_fields(pid)[0]
+        return stat_fields(pid).state
     except ProcessVanished:
         return "X"
 
 
 def parent_of(pid: int) -> int:
     """The PID of the process's parent.  Raises ProcessVanished."""
-    return int(stat_fields(pid)[1])
+    return stat_fields(pid).ppid
 
 
 def is_computing(pid: int) -> bool:
@@ -246,7 +245,7 @@ def is_computing(pid: int) -> bool:
         fields = stat_fields(pid)
     except ProcessVanished:
         return False
-    return fields[0] == "R" and fields[17] == "1"
+    return fields.state == "R" and fields.num_threads == 1
 
 
 def namespaces(pid: int | str) -> dict[str, int]:
@@ -302,10 +301,10 @@ def descendants(pid: int) -> list[int]:
     return found
 
 
-def layout_of(pid: int) -> tuple[str, ...]:
+def layout_of(pid: int) -> tuple[int, ...]:
     """Addresses of code, stack and arguments, which an exec picks anew and a fork keeps.  Raises ProcessVanished."""
     fields = stat_fields(pid)
-    return fields[23], fields[25], fields[45]
+    return fields.startcode, fields.startstack, fields.arg_start
 
 
 def personality_of(pid: int) -> int:
@@ -393,13 +392,13 @@ def boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
-def stat_fields(pid: int) -> list[str]:
-    """The fields after the name in /proc/PID/stat: index 0 is the state.  Raises ProcessVanished.
+def stat_fields(pid: int) -> ProcStat:
+    """The fields of /proc/PID/stat.  Raises ProcessVanished.
 
     Must stay cheap: shims call it several times a second for as long as a process is away.
     """
     try:
-        return read_stat_line(pid)[1]
+        return read_stat_line(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
 
@@ -413,9 +412,9 @@ def _kilobytes(text: str) -> int:
     return int(text.split()[0]) * 1024
 
 
-def is_stop_told(stat: list[str]) -> bool:
+def is_stop_told(stat: ProcStat) -> bool:
     """Whether a process with these `stat_fields` is stopped and wait(2) has reported that to its parent.
 
     Until then, its exit code field holds the stop signal.
     """
-    return stat[0] == "T" and stat[EXIT_CODE] == "0"
+    return stat.state == "T" and stat.exit_code == 0

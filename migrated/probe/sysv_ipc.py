@@ -113,7 +113,7 @@ def _with_layouts(layouts: frozenset[tuple[str, ...]]) -> list[ProcessStatus]:
     return found
 
 
-def _layouts_of(pid: int) -> list[tuple[str, ...]]:
+def _layouts_of(pid: int) -> list[tuple[int, ...]]:
     return [layout_of(pid)]
 
 

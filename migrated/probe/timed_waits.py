@@ -47,7 +47,6 @@ _SECOND: Final = 10**9
 _TRIES: Final = 10
 _CLOCK_READINGS: Final = 2
 _UNREADABLE: Final = (OSError, ValueError, IndexError, struct.error, ProcessVanished)
-_PROCESSOR: Final = 36  # field 39 of proc_pid_stat(5), counted from the state
 _Clocks = dict[int, int | None]
 """By processor, how far the monotonic clock is ahead of its scheduler clock; None if that cannot be read."""
 
@@ -267,7 +266,7 @@ def _original_call(code: bytes) -> int:
 
 def _began_ns(task: str, slept_at: int, clocks: _Clocks) -> int:
     """When the thread last ran, on the monotonic clock; now if its processor's clock cannot be read."""
-    processor = int(read_stat_line(task)[1][_PROCESSOR])
+    processor = read_stat_line(task).processor
     if processor not in clocks:
         clocks[processor] = _clock_lag_ns(processor)
     lag_ns, now_ns = clocks[processor], time.monotonic_ns()

@@ -26,7 +26,6 @@ from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from omprotocol.reason import NO_REASON, Reason
 
 _KCMP_VM, _SECBIT_NOROOT, _PR_GET_MDWE = 1, 1, 66
-_PARENT, _START_TICKS = 1, 19
 OutsiderFor = Callable[[int], int]
 """Returns the PID of a process outside any sandbox, with the real ids of a given thread."""
 
@@ -60,16 +59,16 @@ def is_process_confined(pid: int) -> bool:
             return not _may_inspect(main, outsider)
 
 
-def origin_of(pid: int) -> tuple[int, str] | None:
+def origin_of(pid: int) -> tuple[int, int] | None:
     """The PID and start time of the first process of its user from which a process descends.  None for root's.
 
     Only root can confine a process that lacks no_new_privs.  So all such processes of one origin are confined, or none.
     Raises OSError, ProcessVanished.
     """
     uid, fields = _owner_of(pid), stat_fields(pid)
-    while uid and (parent := int(fields[_PARENT])) and _owner_of(parent) == uid:
+    while uid and (parent := fields.ppid) and _owner_of(parent) == uid:
         pid, fields = parent, stat_fields(parent)
-    return (pid, fields[_START_TICKS]) if uid else None
+    return (pid, fields.start_ticks) if uid else None
 
 
 def _owner_of(pid: int) -> int:

@@ -133,7 +133,7 @@ def seize_thread(tid: int, *, die_with_us: bool = False) -> Tracee:
         try:
             return Tracee(tid, die_with_us=die_with_us)
         except PermissionError:
-            if read_stat(tid)[0] in "ZX":
+            if read_stat(tid).state in "ZX":
                 raise ProcessGone(tid) from None
             tracer = int(read_status(tid)["TracerPid"])
             is_brief = is_other_shim(tracer) if tracer else was_traced  # a tracer may have let go just now

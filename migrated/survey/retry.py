@@ -87,6 +87,6 @@ async def has_ended_for(error: MosixError, pid: int) -> bool:
 def _has_ended(pid: int) -> bool:
     try:
         fields = stat_fields(pid)
-        return fields[0] in "ZX" and int(fields[17]) <= 1  # otherwise only its main thread has ended
+        return fields.state in "ZX" and fields.num_threads <= 1  # otherwise only its main thread has ended
     except (ProcessVanished, OSError):
         return True

@@ -19,7 +19,6 @@ from migrated.probe.sockets.fds_in_flight import in_flight_reason
 from migrated.probe.sockets.finished_connects import is_refused
 from migrated.probe.sockets.state import CONNECT_IN_PROGRESS
 from migrated.probe.status import (
-    EXIT_CODE,
     ProcessVanished,
     confining_label,
     read_facts,
@@ -48,7 +47,7 @@ def transient_reason(pids: Iterable[int]) -> Reason:
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
             fields = stat_fields(pid)
-            if fields[0] == "Z":
+            if fields.state == "Z":
                 continue
             if reason := _fault_under_way(pid):
                 return reason
@@ -73,7 +72,7 @@ def zombie_status_reason(pids: Iterable[int]) -> Reason:
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
             fields = stat_fields(pid)
-            if fields[0] == "Z" and (status := int(fields[EXIT_CODE]) >> 8) > _STATUS_MAX:
+            if fields.state == "Z" and (status := fields.exit_code >> 8) > _STATUS_MAX:
                 return Why.UNREAPED_STATUS(status=status, member=pid)
     return NO_REASON
 

@@ -31,7 +31,6 @@ GATE: Final = "open"
 _RECORD: Final = "shim.json"
 _VERSION: Final = 1
 _USAGE: Final = struct.Struct("<Qd")
-_STATE, _START_TICKS = 0, 19
 
 
 class ShimRecord(msgspec.Struct, frozen=True):
@@ -57,7 +56,7 @@ class ShimRecord(msgspec.Struct, frozen=True):
             fields = stat_fields(self.shim_pid)
         except (ProcessVanished, OSError):
             return False
-        return fields[_STATE] not in "ZX" and int(fields[_START_TICKS]) == self.shim_start_ticks
+        return fields.state not in "ZX" and fields.start_ticks == self.shim_start_ticks
 
 
 class JailUsage(NamedTuple):
@@ -76,7 +75,7 @@ class _JobList:
         shutil.rmtree(directory / "jobs", ignore_errors=True)  # of a shim that was killed
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (directory / "jobs").mkdir()
-        start_ticks = int(stat_fields(os.getpid())[_START_TICKS])
+        start_ticks = stat_fields(os.getpid()).start_ticks
         record = ShimRecord(
             owner, home, os.getpid(), start_ticks, _VERSION, home_id, bool(other_accounts), other_accounts
         )

@@ -12,6 +12,8 @@ import select
 import signal
 from pathlib import Path
 
+from omprotocol.proc_stat import ProcStat
+
 _WATCHED = {signal.SIGHUP, signal.SIGCONT}
 _AGAIN_MS = 50
 
@@ -75,8 +77,8 @@ def _signal_tree(root: int, signo: int) -> None:
     pids = [root] if root > 0 else []  # -1 is a restarted job that has ended at once
     for pid in pids:  # grows while it is walked
         with contextlib.suppress(ProcessLookupError, FileNotFoundError, PermissionError):
-            state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0]
-            if signo != signal.SIGSTOP or state not in b"Tt":
+            state = ProcStat.read(pid).state
+            if signo != signal.SIGSTOP or state not in "Tt":
                 os.kill(pid, signo)
             for children in Path(f"/proc/{pid}/task").glob("*/children"):
                 pids += map(int, children.read_text().split())

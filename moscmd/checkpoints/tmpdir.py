@@ -7,11 +7,9 @@ import os
 import tempfile
 from pathlib import Path
 
+from omprotocol.proc_stat import ProcStat
 from omprotocol.process_rows import local_pids
 from omprotocol.temporary_tree import FOLDER_PREFIX, LASTING_PLACE
-
-_START_TICKS = 19
-"""In proc_pid_stat(5), counted from the state."""
 
 
 def make_tmpdir() -> str:
@@ -30,7 +28,7 @@ def make_tmpdir() -> str:
 
 def remove_if_unused(tmpdir: str) -> None:
     """Remove the folder if it is empty, and the job has left no process behind.  For the saver.  Raises OSError."""
-    began_ticks, seen = int(_stat_fields(os.getpid())[_START_TICKS]), {os.getpid()}
+    began_ticks, seen = ProcStat.read(os.getpid()).start_ticks, {os.getpid()}
     for _ in range(2):  # a process may fork and exit during the first pass
         pids = local_pids() - seen
         if any(_may_use(pid, tmpdir, began_ticks) for pid in pids):
@@ -46,8 +44,8 @@ def remove_if_unused(tmpdir: str) -> None:
 def _may_use(pid: int, tmpdir: str, began_ticks: int) -> bool:
     """A process that is younger than the saver also counts if its environment is hidden, as by a new title."""
     try:
-        fields = _stat_fields(pid)
-        if os.stat(f"/proc/{pid}").st_uid != os.getuid() or fields[0] in b"ZX":
+        fields = ProcStat.read(pid)
+        if os.stat(f"/proc/{pid}").st_uid != os.getuid() or fields.state in "ZX":
             return False
     except OSError:  # it has ended, or is another user's
         return False
@@ -57,8 +55,4 @@ def _may_use(pid: int, tmpdir: str, began_ticks: int) -> bool:
         return False
     except PermissionError:
         environment = b""
-    return os.fsencode(tmpdir) in environment if b"=" in environment else int(fields[_START_TICKS]) >= began_ticks
-
-
-def _stat_fields(pid: int) -> list[bytes]:
-    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    return os.fsencode(tmpdir) in environment if b"=" in environment else fields.start_ticks >= began_ticks

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from pathlib import Path
 from typing import Any
 
 from moscmd.command import print_json, printable
@@ -16,6 +15,7 @@ from moscmd.mosctl.request import QUERY_S, whole_number
 from moscmd.node_argument import node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.proc_stat import ProcStat
 from omprotocol.recovery_notices import NEEDS_CONSENT
 from omprotocol.timeouts import scaled
 
@@ -42,7 +42,7 @@ def explain(words: list[str], as_json: bool) -> int:
 def _is_on_terminal_of(pid: int) -> bool:
     """Whether standard output is the process's controlling terminal, on which a recovery announces itself."""
     with contextlib.suppress(OSError):  # the daemon reports a missing process
-        terminal = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()[4])
+        terminal = ProcStat.read(pid).tty_nr
         return os.isatty(1) and os.fstat(1).st_rdev == terminal
     return False
 

@@ -14,6 +14,7 @@ from migrated.linux.procfs import read_proc
 from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
+from omprotocol.proc_stat import ProcStat
 
 _JOB_MARK = b"\0" + JOB_VARIABLE.encode() + b"="
 MAX_PARENTS = 64
@@ -37,14 +38,10 @@ def no_such_process(pid: int) -> MosixError:
 def read_stat(pid: int) -> ProcessStat:
     """Facts of one process. Raises MosixError `no-such-process`."""
     try:
-        line = read_proc(pid, "stat", 4096).decode("utf-8", "replace")
-    except OSError:
+        stat = ProcStat.read(pid)
+        return ProcessStat(ProcessIdentity(pid, stat.start_ticks), stat.command, stat.state, stat.ppid)
+    except (OSError, IndexError):
         raise no_such_process(pid) from None
-    opening, closing = line.find("("), line.rfind(")")
-    fields = line[closing + 2 :].split()
-    if opening < 0 or len(fields) < 20:
-        raise no_such_process(pid)
-    return ProcessStat(ProcessIdentity(pid, int(fields[19])), line[opening + 1 : closing], fields[0], int(fields[1]))
 
 
 def owner(pid: int) -> int:
@@ -79,11 +76,9 @@ def program(pid: int) -> str:
 def image(pid: int) -> str:
     """A value that changes with every exec, even of the same program: the executable and the stack address."""
     try:
-        with open(f"/proc/{pid}/stat", "rb") as stat:
-            fields = stat.read(4096).rpartition(b")")[2].split()
-    except OSError:
+        return f"{program(pid)}:{ProcStat.read(pid).startstack}"
+    except (OSError, IndexError):
         return ""
-    return f"{program(pid)}:{fields[25].decode()}" if len(fields) > 25 else ""
 
 
 def pid_namespace(pid: int) -> str:

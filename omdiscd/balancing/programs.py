@@ -9,7 +9,7 @@ import signal
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
-from migrated.linux.procfs import read_stat_line, status_field
+from migrated.linux.procfs import status_field
 from migrated.probe.fds import socket_links
 from migrated.probe.job_limits import common_limit
 from migrated.probe.relatives import is_forked
@@ -22,6 +22,7 @@ from omdiscd.balancing.sampling.sampler import Seen
 from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.io.user_names import uid_of
 from omprotocol.known_programs import profile_of
+from omprotocol.proc_stat import ProcStat
 
 if TYPE_CHECKING:  # the catcher uses this module, and must stay small
     from omdiscd.configuration.sections import BalancingForm
@@ -59,7 +60,7 @@ def control_group(pid: int) -> str:
 def is_excluded(pid: int, lists: Selection) -> bool:
     """Whether the administrator has excluded the user or the program of a process.  False if it has ended."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        command = read_stat_line(pid)[0].decode(errors="replace")
+        command = ProcStat.read(pid).command
         return bool(lists.exclusion(os.stat(f"/proc/{pid}").st_uid, {command, *program_names(pid, command)}))
     return False
 
@@ -83,8 +84,8 @@ def exemption_of_children(pid: int, lists: Selection) -> str:
     """Why the programs that the process starts stay at home, whichever they are.  Raises OSError, ProcessVanished."""
     if (limit := common_limit(pid)) is not None:
         return Exempt.COMMON_LIMIT(limit=limit[0], group=limit[1])
-    _, _, group, session, terminal = read_stat_line(pid)[1][:5]
-    ids = pid, int(group), int(session), int(terminal), os.stat(f"/proc/{pid}").st_uid
+    stat = ProcStat.read(pid)
+    ids = pid, stat.pgrp, stat.session, stat.tty_nr, os.stat(f"/proc/{pid}").st_uid
     child = Seen(-1, 0, *ids, "", 1, 0.0, 0.0, 0, True, 0.0)
     if lists.include_programs and child.uid not in lists.exclude_users:
         return ""

@@ -76,7 +76,7 @@ class RunMember(NamedTuple):
     root: int
     program: str
     file: str = ""
-    layout: tuple[str, ...] = ()
+    layout: tuple[int, ...] = ()
     seen_at: float = 0.0
 
 
@@ -98,7 +98,7 @@ class _Run:
     cause: CauseCount | None = None
     votes: Counter[str] = field(default_factory=Counter)
     file: str = ""
-    layout: tuple[str, ...] = ()
+    layout: tuple[int, ...] = ()
     """Empty until the first sample at home."""
     first_seen_at: float = 0.0
     home_cpu_s: float = 0.0

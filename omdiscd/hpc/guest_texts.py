@@ -8,12 +8,13 @@ from __future__ import annotations
 from omdiscd.admin.interfaces import GuestHere
 from omdiscd.admin.process_facts import no_such_process
 from omprotocol.printable_text import printable
+from omprotocol.proc_stat import ProcStat
 
 
 def identity_text(guest: GuestHere) -> str:
     """The guest's identity on its home node. Raises MosixError `no-such-process`."""
     fields = _stat_fields(guest.pid)
-    command = guest.command or fields[0]
+    command = guest.command or fields.command
     # The jail keeps PIDs, groups and sessions as they are at home; seen from here they have other numbers.
     lines = {
         "uid": guest.uid,
@@ -32,14 +33,14 @@ def stats_text(pid: int) -> str:
     """The content of `stats`: times in clock ticks, sizes in bytes and pages. Raises MosixError `no-such-process`."""
     fields = _stat_fields(pid)
     lines = {
-        "utime": fields[12],
-        "cutime": fields[14],
-        "nice": fields[17],
-        "state": fields[1],
-        "vsize": fields[21],
-        "rss": fields[22],
-        "nswap": fields[34],
-        "cnswap": fields[35],
+        "utime": fields.utime,
+        "cutime": fields.cutime,
+        "nice": fields.nice,
+        "state": fields.state,
+        "vsize": fields.vsize,
+        "rss": fields.rss,
+        "nswap": fields.nswap,
+        "cnswap": fields.cnswap,
     }
     return "".join(f"{name}={value}\n" for name, value in lines.items())
 
@@ -49,13 +50,11 @@ def statm_text(pid: int) -> str:
     return _read(pid, "statm")
 
 
-def _stat_fields(pid: int) -> list[str]:
-    line = _read(pid, "stat")
-    closing = line.rfind(")")
-    fields = [line[line.find("(") + 1 : closing], *line[closing + 2 :].split()]
-    if len(fields) < 36:
-        raise no_such_process(pid)
-    return fields
+def _stat_fields(pid: int) -> ProcStat:
+    try:
+        return ProcStat.read(pid)
+    except OSError:
+        raise no_such_process(pid) from None
 
 
 def _escaped(text: str) -> str:

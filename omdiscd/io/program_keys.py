@@ -50,7 +50,7 @@ def spawner_arguments(pid: int, arguments: list[bytes]) -> list[bytes]:
         for _ in range(_SPAWN_DEPTH):
             if not any(map(SPAWNED_WORKER.search, arguments)):
                 break
-            pid = int(stat_fields(pid)[1])
+            pid = stat_fields(pid).ppid
             found = arguments = arguments_of(pid)
     return found
 
@@ -117,12 +117,12 @@ def siblings_key(pid: int) -> str:
     with contextlib.suppress(ProcessVanished, OSError):  # it or its launcher has ended
         uid, names = os.stat(f"/proc/{pid}").st_uid, sorted(program_names(pid, read_facts(pid).comm))
         for _ in range(_WRAPPERS_MAX + 1):
-            parent, group, session = stat_fields(pid)[1:4]
-            inner, launcher = arguments_of(pid), read_facts(pid := int(parent))
+            stat = stat_fields(pid)
+            inner, launcher = arguments_of(pid), read_facts(pid := stat.ppid)
             outer, is_shell = arguments_of(pid), profile_of(launcher.comm).serves_terminal
             passes_arguments_on = 1 < len(inner) < len(outer) and outer[-len(inner) :] == inner
             if not (passes_arguments_on or (is_shell and outer[:1] == [b"-c"])):
-                job = group if is_shell else session
+                job = stat.pgrp if is_shell else stat.session
                 return " ".join([str(uid), *names, f"below {pid} {launcher.start_ticks} {job}"]) if names else ""
     return ""
 

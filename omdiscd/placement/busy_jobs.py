@@ -22,8 +22,6 @@ LAUNCHED_S, LAUNCHERS_SHARE = 0.3, 0.5
 """Once a job has used this CPU time, ancestors that together have used at most this part of it are its launchers."""
 _LAUNCHERS_MAX: Final = 3  # as in npx, sh and a wrapper script
 FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
-_PARENT, _FLAGS, _USER_TIME, _SYSTEM_TIME = 1, 6, 11, 12
-_OWN_AND_CHILDRENS_TIMES: Final = slice(11, 15)
 
 
 def executable_of(pid: int, path: str = "") -> Executable:
@@ -72,13 +70,13 @@ def busy_job(pid: int, cpu_s: float, *, is_streaming: bool = False) -> BusyJob |
     """
     with contextlib.suppress(OSError, ProcessVanished):
         stat = stat_fields(pid)
-        user_ticks, system_ticks = int(stat[_USER_TIME]), int(stat[_SYSTEM_TIME])
+        user_ticks, system_ticks = stat.utime, stat.stime
         is_computing = system_ticks <= 1 or system_ticks <= SYSTEM_SHARE * (user_ticks + system_ticks)
         is_computing &= sum(traffic_of(pid, Traffic()).counters[2:]) <= CALLS_AT_START + CALLS_PER_CPU_S * cpu_s
         program = executable_of(pid)
-        is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
+        is_run = program.variant or not stat.flags & FORKED_WITHOUT_EXEC
         if (is_computing or is_streaming or program.profile.is_worth_placing) and is_run and fits_message(program):
-            uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[_PARENT])
+            uid, parent = os.stat(f"/proc/{pid}").st_uid, stat.ppid
             launchers, pipes = _launchers(parent, cpu_s), _stage_pipes(pid)
             return BusyJob(uid, program, cpu_s, parent, _parents_program(parent), launchers, is_streaming, pipes)
     return None
@@ -91,11 +89,11 @@ def _launchers(ancestor: int, job_cpu_s: float) -> tuple[Executable, ...]:
     with contextlib.suppress(OSError, ProcessVanished):
         while job_cpu_s >= LAUNCHED_S and len(found) < _LAUNCHERS_MAX:
             stat = stat_fields(ancestor)
-            used_s += sum(map(int, stat[_OWN_AND_CHILDRENS_TIMES])) / os.sysconf("SC_CLK_TCK")
+            used_s += (stat.cpu_ticks + stat.childrens_ticks) / os.sysconf("SC_CLK_TCK")
             if used_s > LAUNCHERS_SHARE * job_cpu_s:
                 break
             found.append(executable_of(ancestor))
-            ancestor = int(stat[_PARENT])
+            ancestor = stat.ppid
     return tuple(found)
 
 

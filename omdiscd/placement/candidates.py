@@ -14,7 +14,7 @@ from migrated.catch.compilations import only_links
 from migrated.catch.describe import check_confinement, owner_of, tracer_reason
 from migrated.catch.description import JobOwner
 from migrated.core.reasons.placing import NotPlaced, StaysHome
-from migrated.linux.procfs import read_stat_line, status_field, status_fields
+from migrated.linux.procfs import status_field, status_fields
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import Selection
 from omdiscd.balancing.programs import exemption
@@ -25,6 +25,7 @@ from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
 from omprotocol.known_programs import POOL_WORKER, profile_of
 from omprotocol.portable import is_portable_process
+from omprotocol.proc_stat import ProcStat
 from omprotocol.reason import reworded
 
 _ALL_BLOCKED: Final = "fffffffffffbfeff"  # but SIGKILL and SIGSTOP
@@ -114,7 +115,7 @@ def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Ex
 def check_lists(caller: ExecCaller, lists: Selection) -> None:
     """Raise NotWanted if the lists of programs exempt the stopped process.  Raises OSError."""
     if lists.include_programs or lists.exclude_programs:
-        command = read_stat_line(caller.pid)[0].decode(errors="replace")
+        command = ProcStat.read(caller.pid).command
         if _exempt(caller, command, program_names(caller.pid, command), lists):
             raise NotWanted
 
@@ -136,12 +137,12 @@ def rule_against(pid: int, rules: CatchRules, lists: Selection) -> str:
     """The lock or exemption that keeps a running process at home; empty if there is none.  Raises OSError."""
     if allowed_nodes(pid, rules) == frozenset():
         return reworded(LOCKED, f"{LOCKED}, or its settings allow no other node")
-    command = read_stat_line(pid)[0].decode(errors="replace")
+    command = ProcStat.read(pid).command
     return _exempt(_caller(pid, status_fields(pid)), command, program_names(pid, command), lists)
 
 
 def _exempt(caller: ExecCaller, command: str, names: set[str], lists: Selection) -> str:
-    _, _, group, session, terminal = read_stat_line(caller.pid)[1][:5]
-    ids = caller.parent, int(group), int(session), int(terminal), caller.owner.uid
+    stat = ProcStat.read(caller.pid)
+    ids = caller.parent, stat.pgrp, stat.session, stat.tty_nr, caller.owner.uid
     seen = Seen(caller.pid, 0, *ids, command, 1, 0.0, 0.0, 0, True, 0.0)
     return exemption(seen, names, "", lists)

@@ -37,7 +37,7 @@ from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_stat
 from migrated.probe.sockets.unix_diag import unix_sockets
-from migrated.probe.status import EXIT_CODE, boot_id
+from migrated.probe.status import boot_id
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
@@ -176,7 +176,7 @@ def _describe(tree: SavableTree, states: dict[int, BodyState], user: Credentials
         processor=this_processor(),
         originals={one.facts.pid: one.facts.start_ticks for one in found.all_processes},
         states=list(states.values()),
-        zombies={innermost_id(pid): int(read_stat(pid)[EXIT_CODE]) for pid in found.zombies},
+        zombies={innermost_id(pid): read_stat(pid).exit_code for pid in found.zombies},
         pipes=read_pipes(files, tree.outer_links),
         sockets=read_sockets(files, tree.outer_links | channel_links, unix_sockets()) if has_sockets else [],
         outer=tree.outer,

@@ -14,11 +14,12 @@ from pathlib import Path
 
 from migrated.guest.covers.home_paths import FileAnswer, HomePaths
 from migrated.guest.covers.recall_mount import Enter, in_jail
-from migrated.linux.procfs import split_stat_line, stat_path
+from migrated.linux.procfs import stat_path
 from migrated.mfs.protocol.fuse_structs import Header
+from omprotocol.proc_stat import ProcStat
 
 _STATE, _START_TICKS, _IS_WAITING = 0, 19, 32
-"""Indexes among the fields after the name."""
+"""The indexes in `ProcStat.fields` of the fields that are changed."""
 
 
 class StatCover(HomePaths):
@@ -49,10 +50,11 @@ class StatCover(HomePaths):
     def _fetch(self, head: Header, path: Path, answer: FileAnswer) -> None:
         try:
             self._real.seek(0)
-            name, fields = split_stat_line(self._real.read())
+            stat = ProcStat(self._real.read())
         except (OSError, ValueError):  # the process has been reaped, or the jail has ended
             self._fail(head.unique, errno.ESRCH)
             return
+        name, fields = stat.name, stat.fields
         fields[_START_TICKS] = str(self._start_ticks)
         if head.pid == self._pid:  # it waits only for this answer
             fields[_STATE], fields[_IS_WAITING] = "R", "0"

@@ -10,7 +10,6 @@ from migrated.guest.state import GuestState
 from migrated.probe.status import ProcessVanished, stat_fields
 from migrated.wire.messages import Running
 
-_FLAGS: Final = 6
 _PF_FORKNOEXEC: Final = 0x40
 """The kernel clears this flag at the point from which execve(2) does not return."""
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
@@ -19,7 +18,7 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 def is_running(body: int) -> bool:
     """Whether the body has left the spawner's code, or has ended."""
     try:
-        return not int(stat_fields(body)[_FLAGS]) & _PF_FORKNOEXEC
+        return not stat_fields(body).flags & _PF_FORKNOEXEC
     except (ProcessVanished, OSError):
         return True
 
@@ -27,7 +26,7 @@ def is_running(body: int) -> bool:
 async def until_running(body: int) -> None:
     """Return once the body has left the spawner's code.  Raises ProcessVanished, OSError."""
     pause_s = _FIRST_PAUSE_S
-    while int(stat_fields(body)[_FLAGS]) & _PF_FORKNOEXEC:
+    while stat_fields(body).flags & _PF_FORKNOEXEC:
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 

@@ -13,7 +13,6 @@ from omprotocol.reason import as_utf8
 
 _log = logging.getLogger(__name__)
 _PTS_MAJOR: Final = 136
-_TTY_FIELD: Final = 4
 
 
 def show(home: HomeState, text: str) -> None:
@@ -32,7 +31,7 @@ def show(home: HomeState, text: str) -> None:
 def _path(pid: int) -> str:
     """The controlling terminal, or "".  It is read anew, since the number of a closed one goes to the next user."""
     try:
-        device = int(stat_fields(pid)[_TTY_FIELD]) & 0xFFFFFFFF
+        device = stat_fields(pid).tty_nr & 0xFFFFFFFF
     except ProcessVanished:
         return ""
     major, minor = os.major(device), os.minor(device)

@@ -46,7 +46,7 @@ class BlockingNotifier:
 
     def is_blocked(self) -> bool:
         """Whether the thread waits for a lock in the kernel."""
-        return self.is_busy and read_stat_line(f"self/task/{self._thread.native_id}")[1][0] == "D"
+        return self.is_busy and read_stat_line(f"self/task/{self._thread.native_id}").state == "D"
 
     def tell(self, message: memoryview) -> None:
         """Queue a message to be written after all earlier ones. Never blocks."""

@@ -35,7 +35,7 @@ def tree_usage(head: int, given: Mapping[int, Account]) -> dict[int, CpuUsage]:
     owed: dict[int, Times] = {}
     for pid, (number, children) in _tree_pids(head).items():
         with contextlib.suppress(*_GONE):
-            if read_stat(pid)[_STATE] == "Z":
+            if read_stat(pid).state == "Z":
                 account = Account(own=owed.get(number, NO_TIME))
             else:
                 account = (read_account(pid, number) or given.get(number) or Account()).settled(children)
@@ -73,7 +73,7 @@ def heads(pids: Collection[int]) -> list[int]:
     found = []
     for pid in pids:
         with contextlib.suppress(*_GONE):
-            if int(read_stat(pid)[_PARENT]) not in pids:
+            if read_stat(pid).ppid not in pids:
                 found.append(pid)
     return found
 
@@ -85,14 +85,14 @@ def _tree_pids(head: int) -> dict[int, tuple[int, set[int]]]:
         for pid in (head, *descendants(head)):
             with contextlib.suppress(*_GONE):
                 tree[pid] = (number := innermost_tid(f"/proc/{pid}")), set()
-                if (parent := tree.get(int(read_stat(pid)[_PARENT]))) is not None:
+                if (parent := tree.get(read_stat(pid).ppid)) is not None:
                     parent[1].add(number)
     return tree
 
 
 def _counted(pid: int, *, rounded_up: bool) -> CpuUsage:
-    def times(ticks: list[str], clock_ns: int) -> Times:
-        user_ns, system_ns = (int(count) * _TICK_NS for count in ticks)
+    def times(user_ticks: int, system_ticks: int, clock_ns: int) -> Times:
+        user_ns, system_ns = user_ticks * _TICK_NS, system_ticks * _TICK_NS
         unknown_ns = min(max(clock_ns - user_ns - system_ns, 0), _TICK_NS) if rounded_up else 0
         return Times(user_ns + unknown_ns, system_ns + unknown_ns, clock_ns)
 
@@ -100,9 +100,10 @@ def _counted(pid: int, *, rounded_up: bool) -> CpuUsage:
     for tid in read_threads(pid):
         with contextlib.suppress(*_GONE):
             clock_ns = read_schedstat(tid)[0]
-            threads[innermost_tid(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
+            thread = read_stat(pid, tid)
+            threads[innermost_tid(f"/proc/{tid}")] = times(thread.utime, thread.stime, clock_ns)
     fields = read_stat(pid)
-    own = times(fields[_OWN], cpu_time_ns(pid))
+    own = times(fields.utime, fields.stime, cpu_time_ns(pid))
     # Reaped children have no CPU clock.  Any child that has run has had a page fault.
-    most_ns = (sum(map(int, fields[_CHILDREN])) + bool(int(fields[_FAULTS_OF_CHILDREN]))) * _TICK_NS
-    return CpuUsage(own, times(fields[_CHILDREN], most_ns), threads)
+    most_ns = (fields.childrens_ticks + bool(fields.cminflt)) * _TICK_NS
+    return CpuUsage(own, times(fields.cutime, fields.cstime, most_ns), threads)

@@ -23,7 +23,7 @@ from migrated.probe.maps import Mapping
 from migrated.probe.status import stat_fields
 from migrated.ptrace.tracee import Tracee
 
-_START_STACK, _GETSID = 25, 124
+_GETSID = 124
 _SET_GROUP_ID: Final = stat.S_ISGID | stat.S_IXGRP
 _FAILURE: Final = b"openMosix: a program that needs its home node could not be started there.\n"
 _CALL: Final = struct.Struct("=3sQ2sQBI3s")
@@ -63,7 +63,7 @@ def start_again_at_home(tracee: Tracee, mappings: list[Mapping], forbidden: list
     """
     registers, path = tracee.registers(), os.readlink(b"/proc/%d/exe" % tracee.tid)
     start = next(one.start for one in mappings if one.start <= registers.rip < one.end)
-    stack = int(stat_fields(tracee.tid)[_START_STACK])
+    stack = stat_fields(tracee.tid).startstack
     (count,) = struct.unpack("=Q", tracee.read(stack, 8))
     calls: list[tuple[int, int, int]] = [(Call.MUNMAP, one.start, one.end - one.start) for one in forbidden]
     calls.append((_GETSID, NO_EXEC_PID if forbidden else PRIVILEGED_PID, 0))

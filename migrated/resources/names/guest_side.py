@@ -14,8 +14,6 @@ from migrated.resources.names.messages import NamesChanged
 from omprotocol.rhythm import BEAT_S
 
 _POLL_S = 2 * BEAT_S
-_ARGUMENTS = slice(45, 49)
-"""The addresses of the arguments and the environment, among the fields of /proc/PID/stat after the name."""
 
 
 class GuestNames(GuestSide):
@@ -31,14 +29,14 @@ class GuestNames(GuestSide):
         self._bodies = {pid: present[pid] for pid in (self.guest.spec.pid, *arrival.prepare.members) if pid in present}
 
     async def run(self) -> None:
-        reported: dict[int, tuple[bytes, list[str]]] = {}
+        reported: dict[int, tuple[bytes, int, int, int, int]] = {}
         while True:
             await self.guest.idle.next_poll(_POLL_S)
             for pid, host_pid in self._bodies.items():
                 with contextlib.suppress(ProcessGone):  # its exit is reported elsewhere
                     with as_process_gone(host_pid):
-                        name, fields = read_stat_line(host_pid)
-                    fingerprint = name, fields[_ARGUMENTS]
+                        stat = read_stat_line(host_pid)
+                    fingerprint = stat.name, stat.arg_start, stat.arg_end, stat.env_start, stat.env_end
                     if (
                         reported.get(pid) != fingerprint and host_pid in self.guest.jail.pids()
                     ):  # the PID may have been reused

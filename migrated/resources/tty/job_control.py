@@ -48,11 +48,11 @@ class TerminalJobControl:
 
     def is_in_foreground(self) -> bool:
         try:
-            group, session, _terminal, foreground = map(int, stat_fields(self._home.pid)[2:6])
+            stat = stat_fields(self._home.pid)
         except ProcessVanished:
             return False
         # A session leader chooses the foreground group itself, so any group counts.
-        return foreground == group or (session == self._home.pid and foreground > 0)
+        return stat.tpgid == stat.pgrp or (stat.session == self._home.pid and stat.tpgid > 0)
 
     def keep_foreground(self) -> bool:
         relay, deputy = self._home.relays.terminal, self._home.deputies.get(self._home.pid)

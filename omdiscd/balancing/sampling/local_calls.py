@@ -18,6 +18,7 @@ from typing import Final
 from migrated.core.syscall_table import TABLE
 from omdiscd.balancing.sampling.call_sites import CallSites, KernelEntry
 from omprotocol.bounded_dict import BoundedDict
+from omprotocol.proc_stat import ProcStat
 
 log = logging.getLogger(__name__)
 _LOCAL_NAMES: Final = {
@@ -88,8 +89,8 @@ def _busiest_threads(pid: int) -> list[int]:
     """The threads with the most system time."""
     ticks: Counter[int] = Counter()
     for name in os.listdir(f"/proc/{pid}/task")[:_MAX_THREADS_READ]:
-        with contextlib.suppress(OSError, IndexError), open(f"/proc/{pid}/task/{name}/stat", "rb") as file:
-            ticks[int(name)] = int(file.read().rpartition(b")")[2].split()[12])
+        with contextlib.suppress(OSError, IndexError):
+            ticks[int(name)] = ProcStat.read(f"{pid}/task/{name}").stime
     return [tid for tid, _ in ticks.most_common(_MAX_THREADS)]
 
 

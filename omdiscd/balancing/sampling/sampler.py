@@ -13,9 +13,9 @@ import time
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 
-from migrated.linux.procfs import read_proc
 from migrated.probe.status import read_schedstat, state_of
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
+from omprotocol.proc_stat import ProcStat
 
 NEW_PER_SCAN = 400
 """Of more new processes, the latest and their ancestors are read first, and the others in the next scans."""
@@ -119,21 +119,19 @@ class Sampler:
 
     def _sample(self, pid: int, before: Seen | None, now: float) -> None:
         try:
-            line = read_proc(pid, "stat", 2048)
-            opening, closing = line.index(b"("), line.rindex(b")")
-            fields = line[closing + 2 :].split()
-            if pid == _KERNEL_PARENT or int(fields[1]) == _KERNEL_PARENT:
+            fields = ProcStat.read(pid)
+            if pid == _KERNEL_PARENT or fields.ppid == _KERNEL_PARENT:
                 self._kernel.add(pid)
                 self._seen.pop(pid, None)
                 return
-            start_ticks = int(fields[19])
+            start_ticks = fields.start_ticks
             if before is not None and before.start_ticks != start_ticks:
                 before = None
-            threads = int(fields[17])
-            cpu_s = (int(fields[11]) + int(fields[12])) / _TICKS
+            threads = fields.num_threads
+            cpu_s = fields.cpu_ticks / _TICKS
             known = before.cpu_s if before is not None else 0.0
             # The state is that of the main thread, which may only wait.  Later samples have the CPU time to go by.
-            is_runnable = fields[0] == b"R" or (before is None and threads > 1 and _has_runnable_thread(pid))
+            is_runnable = fields.state == "R" or (before is None and threads > 1 and _has_runnable_thread(pid))
             changed = before is None or cpu_s > known or is_runnable
             delay_s = _run_delay_s(pid, threads) if changed else (before.run_delay_s if before else 0.0)
             # Reread the uid: cron, su and sshd start jobs as root, and drop privileges within one clock tick.
@@ -147,12 +145,12 @@ class Sampler:
         busy = is_runnable or (before is not None and used_s > _BUSY_SHARE * max(elapsed_s, 0.01))
         active_at = now if busy else before.active_at if before is not None else 0.0
         busy = busy or (before is not None and before.busy and now - active_at < _IDLE_AFTER_S)
-        busy = busy and not (fields[0] == b"Z" and threads <= 1)
+        busy = busy and not (fields.state == "Z" and threads <= 1)
         traffic = before.traffic if before is not None else _NO_TRAFFIC
         traffic = traffic_of(pid, traffic) if busy else traffic
-        rss_bytes, system_s = int(fields[21]) * _PAGE_BYTES, int(fields[12]) / _TICKS
-        parent = self._seen.get(int(fields[1])) if int(fields[6]) & _FORKED_WITHOUT_EXEC else None
-        untouched_bytes = max(0, rss_bytes - int(fields[7]) * _PAGE_BYTES)  # each page of its own took a fault
+        rss_bytes, system_s = fields.rss * _PAGE_BYTES, fields.stime / _TICKS
+        parent = self._seen.get(fields.ppid) if fields.flags & _FORKED_WITHOUT_EXEC else None
+        untouched_bytes = max(0, rss_bytes - fields.minflt * _PAGE_BYTES)  # each page of its own took a fault
         life_s = max(time.clock_gettime(time.CLOCK_BOOTTIME) - start_ticks / _TICKS, 1 / _TICKS)
         if before is None:
             demand = 1.0 if is_runnable else 0.0
@@ -162,12 +160,12 @@ class Sampler:
         self._seen[pid] = Seen(
             pid=pid,
             start_ticks=start_ticks,
-            parent=int(fields[1]),
-            group=int(fields[2]),
-            session=int(fields[3]),
-            terminal=int(fields[4]),
+            parent=fields.ppid,
+            group=fields.pgrp,
+            session=fields.session,
+            terminal=fields.tty_nr,
             uid=uid,
-            command=line[opening + 1 : closing].decode(errors="replace"),
+            command=fields.command,
             threads=threads,
             cpu_s=cpu_s,
             run_delay_s=delay_s,
@@ -176,21 +174,20 @@ class Sampler:
             looked_at=now,
             idle_looks=0 if busy or before is None else before.idle_looks + 1,
             traffic=traffic,
-            uncounted_s=uncounted_s(system_s, traffic, int(fields[7]), rss_bytes),
+            uncounted_s=uncounted_s(system_s, traffic, fields.minflt, rss_bytes),
             active_at=active_at,
             system_s=system_s,
             demand=demand,
             inherited_bytes=min(parent.rss_bytes, untouched_bytes) if parent is not None else 0,
-            has_idle_priority=int(fields[38]) == os.SCHED_IDLE,
+            has_idle_priority=fields.policy == os.SCHED_IDLE,
         )
 
 
 def cpu_used_s(pid: int, with_children: bool = False) -> float:
     """CPU time of all threads of a process in its life here, optionally with its reaped children; 0 if it is gone."""
     try:
-        line = read_proc(pid, "stat", 2048)
-        fields = line[line.rindex(b")") + 2 :].split()
-        return sum(map(int, fields[11 : 15 if with_children else 13])) / _TICKS
+        fields = ProcStat.read(pid)
+        return (fields.cpu_ticks + with_children * fields.childrens_ticks) / _TICKS
     except (OSError, ValueError, IndexError):
         return 0.0
 
