@@ -36,7 +36,7 @@ from migrated.placer.job_state import JobState, PlacerSite
 from migrated.placer.start import take_resources, until_ready
 from migrated.placer.worker_watch import WorkerWatch
 from migrated.probe.status import ProcessVanished
-from migrated.resources.interface.placer_side import JobStart
+from migrated.resources.interface.placed_home import JobStart
 from migrated.wire.messages import Go, Message, UsageReport
 from migrated.wire.placement_messages import StartJob
 from migrated.wire.recall_messages import RecallWanted

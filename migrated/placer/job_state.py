@@ -14,7 +14,7 @@ from migrated.placer.journal import PlacedJournal
 from migrated.placer.lock import PlacedLock
 from migrated.probe.status import boot_id
 from migrated.registry.table import PLACER_SIDES
-from migrated.resources.interface.placer_side import JobStart, PlacerSide
+from migrated.resources.interface.placed_home import JobStart, PlacerSide
 from migrated.wire.placed_records import PlacerRecords
 from migrated.wire.standing_requests import PlacerSpec
 from omprotocol.paths import Paths

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from migrated.core.file_locks import LockOperation, LockReply, LockRequest
 from migrated.mfs.server.lock_channel import LockChannel, or_failure
-from migrated.resources.interface.placer_side import DeputyLockers
+from migrated.resources.interface.placed_home import DeputyLockers
 
 
 class LockRouter:

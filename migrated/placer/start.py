@@ -16,7 +16,7 @@ from migrated.placer.job_state import JobState
 from migrated.probe.status import ProcessStatus, ProcessVanished
 from migrated.probe.tree import Survey
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import refusal_of
+from migrated.resources.interface.placed_home import refusal_of
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, BadMessage, Failed, Prepare
 from migrated.wire.placement_messages import enclose

@@ -18,6 +18,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from migrated.policies.launchers import LAUNCHERS
+from migrated.policies.merging import MERGING
+from migrated.policies.mpi import MPI
 from migrated.resources.anonfd.kind import ANONYMOUS
 from migrated.resources.counters.kind import COUNTERS
 from migrated.resources.cputime.kind import CPU_TIME
@@ -27,11 +30,8 @@ from migrated.resources.files.kind import FILES
 from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
-from migrated.resources.launchers.kind import LAUNCHERS
 from migrated.resources.locks.kind import LOCKS
 from migrated.resources.mappings.kind import MAPPINGS
-from migrated.resources.merging.kind import MERGING
-from migrated.resources.mpi.kind import MPI
 from migrated.resources.names.kind import NAMES
 from migrated.resources.pipes.kind import PIPES
 from migrated.resources.pools.kind import POOLS

@@ -26,7 +26,7 @@ from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import HomeSide
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.relay_spec import FIRST_NEW
 from omprotocol.reason import Reason

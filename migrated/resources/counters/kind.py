@@ -5,7 +5,7 @@ That mapping causes a recall.  A placed program does without it if its profile a
 
 from __future__ import annotations
 
-from migrated.resources.counters.placed_side import PlacedCounters
+from migrated.resources.counters.placed_host import PlacedCounters
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from migrated.resources.cputime import hooks
 from migrated.resources.cputime.guest_side import GuestCpuTime
 from migrated.resources.cputime.home_side import HomeCpuTime
-from migrated.resources.cputime.placed_side import PlacedCpuTime
-from migrated.resources.cputime.placer_side import PlacerCpuTime
+from migrated.resources.cputime.placed_home import PlacerCpuTime
+from migrated.resources.cputime.placed_host import PlacedCpuTime
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 

@@ -22,8 +22,8 @@ from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.kernel_files import kernel_file_reasons
 from migrated.resources.files.later_mounts import PlacerMounts
 from migrated.resources.files.memfd import PREFIX
-from migrated.resources.files.placed_side import set_up_files
-from migrated.resources.files.placer_side import PlacerFiles
+from migrated.resources.files.placed_home import PlacerFiles
+from migrated.resources.files.placed_host import set_up_files
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from omprotocol.reason import Reason

@@ -10,7 +10,7 @@ from migrated.probe.mounts import kinds_of_mounts, mount_changes
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.messages import LaterMounts
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.wire.messages import Prepare
 
 

@@ -6,7 +6,7 @@ from migrated.resources.identity.call_hooks import plan_for_own_library
 from migrated.resources.identity.guest_side import GuestIdentity
 from migrated.resources.identity.home_side import HomeIdentity
 from migrated.resources.identity.placed import set_up_identity
-from migrated.resources.identity.placer_side import PlacerIdentity
+from migrated.resources.identity.placed_home import PlacerIdentity
 from migrated.resources.interface.resource import Resource
 
 IDENTITY = Resource(

@@ -13,8 +13,8 @@ from migrated.probe.sockets.inet_diag import listening_sockets
 from migrated.probe.sockets.state import socket_reasons
 from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_side import HomeInet
-from migrated.resources.inet.placed_side import PlacedInet
-from migrated.resources.inet.placer_side import PlacerInet
+from migrated.resources.inet.placed_home import PlacerInet
+from migrated.resources.inet.placed_host import PlacedInet
 from migrated.resources.inet.refused_connects import refused_sockets
 from migrated.resources.inet.unread import unread_after_close
 from migrated.resources.interface.check import Check

@@ -9,7 +9,7 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.daemon_side import DaemonSide
 from migrated.resources.interface.guest_side import GuestSide
 from migrated.resources.interface.home_side import HomeSide
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.interface.standing_site import PlacedSetUp, per_job
 
 _NO_SIDES = per_job()

@@ -16,7 +16,7 @@ from migrated.resources.locks.guest_side import GuestLocks
 from migrated.resources.locks.home_side import (
     HomeFileLocks,
 )
-from migrated.resources.locks.placed_side import PlacedLocks
-from migrated.resources.locks.placer_side import PlacerLocks
+from migrated.resources.locks.placed_home import PlacerLocks
+from migrated.resources.locks.placed_host import PlacedLocks
 
 LOCKS = Resource("locks", home=HomeFileLocks, guest=GuestLocks, placer=[PlacerLocks], placed=per_job(PlacedLocks))

@@ -15,8 +15,8 @@ from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.mappings.guest_side import GuestMappings
 from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
-from migrated.resources.mappings.placed_side import PlacedMappings
-from migrated.resources.mappings.placer_side import PlacerMappings
+from migrated.resources.mappings.placed_home import PlacerMappings
+from migrated.resources.mappings.placed_host import PlacedMappings
 from omprotocol.reason import Reason
 
 

@@ -6,7 +6,7 @@ from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.names.guest_side import GuestNames
 from migrated.resources.names.home_side import HomeNames
-from migrated.resources.names.placed_side import PlacedNames
-from migrated.resources.names.placer_side import PlacerNames
+from migrated.resources.names.placed_home import PlacerNames
+from migrated.resources.names.placed_host import PlacedNames
 
 NAMES = Resource("names", home=HomeNames, guest=GuestNames, placer=[PlacerNames], placed=per_job(PlacedNames))

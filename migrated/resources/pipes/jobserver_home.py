@@ -18,7 +18,7 @@ from migrated.linux.credentials import acting_as
 from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import JobStart, PlacerSide
+from migrated.resources.interface.placed_home import JobStart, PlacerSide
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.pipes.messages import JobserverFifo, JobserverOpened, JobserverPipe, Tokens, TokenWanted
 from migrated.wire.messages import Message, Prepare

@@ -18,8 +18,8 @@ from migrated.resources.interface.resource import Resource
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.home_side import HomePipes
 from migrated.resources.pipes.jobserver_home import PlacerJobserver
-from migrated.resources.pipes.placed_side import set_up_pipes
-from migrated.resources.pipes.placer_side import PlacerPipes
+from migrated.resources.pipes.placed_home import PlacerPipes
+from migrated.resources.pipes.placed_host import set_up_pipes
 from migrated.resources.pipes.shared import with_split_pipes
 from omprotocol.reason import Reason
 

@@ -19,8 +19,8 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.pools.guest_side import GuestSemaphores
 from migrated.resources.pools.home_side import HomeSemaphores
-from migrated.resources.pools.placed_side import set_up_pools
-from migrated.resources.pools.placer_side import PlacerSemaphores
+from migrated.resources.pools.placed_home import PlacerSemaphores
+from migrated.resources.pools.placed_host import set_up_pools
 from migrated.resources.pools.semaphores.hooks import NO_LIBRARY
 from migrated.resources.pools.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
 from omprotocol.reason import NO_REASON, Reason

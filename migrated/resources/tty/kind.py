@@ -12,8 +12,8 @@ from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.tty.guest_side import GuestTerminal
 from migrated.resources.tty.home_side import HomeTerminal
-from migrated.resources.tty.placed_side import PlacedTerminal
-from migrated.resources.tty.placer_side import PlacerTerminal
+from migrated.resources.tty.placed_home import PlacerTerminal
+from migrated.resources.tty.placed_host import PlacedTerminal
 from migrated.resources.tty.restore_modes import TerminalModeRepair
 from omprotocol.reason import Reason
 

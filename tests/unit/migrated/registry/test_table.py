@@ -21,7 +21,8 @@ def fields_on_the_wire(carrier):
 
 def test_every_folder_of_resources_is_in_the_table():
     folders = {path.parent.name for path in (CHECKOUT / "migrated/resources").glob("*/kind.py")}
-    assert sorted(resource.name for resource in RESOURCES) == sorted(folders)
+    policies = {path.stem for path in (CHECKOUT / "migrated/policies").glob("[a-z]*.py")}
+    assert sorted(resource.name for resource in RESOURCES) == sorted(folders | policies)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import Final
 
 from migrated.linux.credentials import acting_as
 from migrated.resources.interface.home import Session
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.pools.home_side import HomeSemaphores
 from migrated.resources.pools.messages import SemaphoreOpened, SemaphoreWanted
 from migrated.resources.pools.semaphores.semaphore import Semaphore

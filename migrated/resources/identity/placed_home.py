@@ -10,7 +10,7 @@ from migrated.resources.identity.home_side import HomeIdentity
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.wire.messages import Prepare
 
 

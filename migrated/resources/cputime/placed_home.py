@@ -18,7 +18,7 @@ from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.cputime.times import NO_TIME, Times
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.wire.messages import BodyEnded, Message, Prepare
 
 _KEPT_S: Final = 5.0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from migrated.resources.interface.home import Session
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.signals.home_side import HomeSignals
 from migrated.wire.messages import Message
 

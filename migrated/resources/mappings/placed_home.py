@@ -22,7 +22,7 @@ from migrated.probe.file_users import FileKey, mapped_files
 from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.mappings.home_side import HomeMappings
 from migrated.resources.mappings.wait_cycles import WaitCycles

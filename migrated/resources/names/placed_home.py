@@ -8,7 +8,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.deputy.cmdline import read_names
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.placer_side import JobStart, PlacerSide
+from migrated.resources.interface.placed_home import JobStart, PlacerSide
 from migrated.resources.names.home_side import HomeNames
 from migrated.resources.names.messages import NamesChanged
 from migrated.wire.messages import Message

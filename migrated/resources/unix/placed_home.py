@@ -11,7 +11,7 @@ from migrated.probe.sockets.state import copy_socket
 from migrated.relay.messages import Broken, Closed, Data, EndOfInput
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.interface.placed_home import PlacerSide, refusal_of
 from migrated.resources.unix.check import UnixCheck
 from migrated.resources.unix.home_side import HomeUnix
 from migrated.resources.unix.messages import ConnectionAccepted, NameServiceConnected

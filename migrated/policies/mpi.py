@@ -1,4 +1,4 @@
-"""The resource kind for MPI ranks.  It only adds to the refusal of a rank that shares memory what would prevent it."""
+"""Adds to the refusal of an MPI rank that shares memory what would prevent it."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from typing import Final
 from migrated.probe.fds import Descriptor
 from migrated.relay.messages import Data, InputWanted, TerminalInputUnread
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.interface.placed_home import PlacerSide, refusal_of
 from migrated.resources.tty.home_side import HomeTerminal
 from migrated.resources.tty.messages import RelayedTerminal
 from migrated.wire.messages import Message, Prepare

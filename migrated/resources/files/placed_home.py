@@ -29,7 +29,7 @@ from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.shared_files import is_like_a_log
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import JobStart, PlacerSide, refusal_of
+from migrated.resources.interface.placed_home import JobStart, PlacerSide, refusal_of
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from omprotocol.reason import Reason

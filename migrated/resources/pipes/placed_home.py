@@ -17,7 +17,7 @@ from migrated.probe.tree import PIPES, internal_pipes
 from migrated.relay.ends import hung_up
 from migrated.relay.messages import Data
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.interface.placed_home import PlacerSide, refusal_of
 from migrated.resources.pipes.consumed_input import ConsumedInput
 from migrated.resources.pipes.home_side import HomePipes
 from migrated.resources.pipes.shared import with_split_pipes

@@ -14,7 +14,7 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.messages import IdleSockets
 from migrated.resources.interface.home import Home
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
 

@@ -14,7 +14,7 @@ from migrated.deputy.taken_locks import TakenLock, copy_taken_locks
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import JobStart, PlacerSide
+from migrated.resources.interface.placed_home import JobStart, PlacerSide
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.locks.deputy_locks import DeputyLocks
 from migrated.resources.locks.lock_descriptors import LockDescriptors

@@ -1,1 +1,0 @@
-"""Processes that the balancer has moved only for the sake of their children."""

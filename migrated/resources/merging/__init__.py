@@ -1,1 +1,0 @@
-"""Pages that the workers of one parent share on a host."""
