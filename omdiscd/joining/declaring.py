@@ -17,8 +17,8 @@ from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.joining.file_changes import FileChanges
-from omdiscd.joining.network_section import section_keys, with_keys
 from omdiscd.joining.protocol import require_root
+from omdiscd.joining.toml_editing import section_keys, with_keys
 from omprotocol.errors import MosixError
 from omprotocol.text_files import read_for_editing
 

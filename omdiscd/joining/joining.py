@@ -33,7 +33,6 @@ from omdiscd.joining.declaring import Declaring
 from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.known_machines import known_machines
 from omdiscd.joining.lending_switch import LendingSwitch
-from omdiscd.joining.network_section import network_keys, with_network_keys
 from omdiscd.joining.protocol import (
     ADVISED_SETTINGS,
     INVITER,
@@ -46,6 +45,7 @@ from omdiscd.joining.protocol import (
     require_root,
 )
 from omdiscd.joining.shared_uids import SharedUids
+from omdiscd.joining.toml_editing import network_keys, with_network_keys
 from omprotocol import cluster_key, peer
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError, PeerRefused, PeerUnreachable

@@ -9,7 +9,7 @@ from typing import Any
 from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.joining.file_changes import FileChanges
-from omdiscd.joining.network_section import with_keys
+from omdiscd.joining.toml_editing import with_keys
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.text_files import read_for_editing
 

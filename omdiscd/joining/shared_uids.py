@@ -22,8 +22,8 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.user_names import ordinary_users
 from omdiscd.joining.file_changes import FileChanges
-from omdiscd.joining.network_section import section_keys, with_keys
 from omdiscd.joining.protocol import require_root
+from omdiscd.joining.toml_editing import section_keys, with_keys
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.text_files import read_for_editing
 

@@ -13,7 +13,7 @@ from omdiscd.configuration import settings
 from omdiscd.configuration.config import load_config
 from omdiscd.configuration.openmosix_config import parse_openmosix_config, read_openmosix_config
 from omdiscd.configuration.settings import Options, load_config_and_interfaces, load_settings
-from omdiscd.joining.network_section import with_keys
+from omdiscd.joining.toml_editing import with_keys
 from omprotocol import cluster_key, timeouts
 from omprotocol.errors import MosixError
 from omprotocol.map_files import read_map

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from omdiscd.joining.file_changes import FileChanges
-from omdiscd.joining.network_section import with_keys, with_network_keys
+from omdiscd.joining.toml_editing import with_keys, with_network_keys
 from omprotocol.errors import MosixError
 from omprotocol.join_token import SECRET_BYTES, JoinToken
 
@@ -44,15 +44,28 @@ def test_keys_are_added_and_every_line_is_kept(text: str) -> None:
     assert [line for line in changed.splitlines() if line in text.splitlines()] == text.splitlines()
 
 
-def test_a_key_is_replaced_only_if_it_has_a_line_of_its_own() -> None:
-    changed = with_keys("[migration]\nrecover = true\nnames = ['a']  # old\n", "migration", {"names": ["a", "b"]})
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[migration]\nrecover = true\nnames = ['a']  # old\n",
+        "[migration]\nnames = [\n  'a',\n]\nrecover = true",
+        "migration = { recover = true }\n",
+        "migration.recover = true\n",
+        "migration.recover = true\nmigration.names = []\n",
+    ],
+)
+def test_a_key_is_set_in_any_layout(text):
+    changed = with_keys(text, "migration", {"names": ["a", "b"]})
     assert tomllib.loads(changed) == {"migration": {"recover": True, "names": ["a", "b"]}}
-    with pytest.raises(ValueError):
-        with_keys("[migration]\nnames = [\n  'a',\n]\n", "migration", {"names": ["a", "b"]})
 
 
-@pytest.mark.parametrize("text", ["network = { multicast_ttl = 2 }\n", 'a = """\n[network]\n"""\n', "[network"])
-def test_a_layout_that_cannot_be_edited_is_refused(text: str) -> None:
+def test_a_heading_inside_a_string_is_left_alone():
+    changed = with_network_keys('a = """\n[network]\n"""\n', {"label": "lab"})
+    assert tomllib.loads(changed) == {"a": "[network]\n", "network": {"label": "lab"}}
+
+
+@pytest.mark.parametrize("text", ["[network", "network = 3\n"])
+def test_a_text_that_cannot_be_edited_is_refused(text):
     with pytest.raises(ValueError):
         with_network_keys(text, {"label": "lab"})
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Mapping
 from typing import Any
 
 from omprotocol.toml_text import parse_toml
+
+_MARK = "\ufeff"
+"""The byte order mark."""
 
 
 def network_keys(text: str) -> dict[str, Any]:
@@ -24,24 +25,28 @@ def with_network_keys(text: str, added: Mapping[str, Any]) -> str:
 
 def section_keys(text: str, section: str) -> dict[str, Any]:
     """What the section sets. Raises ValueError if `text` is not TOML."""
-    return dict(_parsed(text).get(section, {}))
+    if not isinstance(keys := _parsed(text).get(section, {}), dict):
+        raise ValueError(f"{section} is not a section")
+    return keys
 
 
 def with_keys(text: str, section: str, wanted: Mapping[str, Any]) -> str:
-    """`text` with these keys, in place of their present lines. Raises ValueError if its layout does not allow that."""
+    """`text` with these keys, in place of their present values. Raises ValueError."""
+    import tomlkit  # the daemon edits its settings rarely, and would carry this for good
+
     if not wanted:
         return text
-    # JSON and TOML agree on the strings, numbers, booleans and lists that occur here.
-    lines = "".join(f"{key} = {json.dumps(value)}  # set by mosctl\n" for key, value in wanted.items())
-    whole = text if not text or text.endswith("\n") else text + "\n"
-    for key in wanted.keys() & section_keys(text, section).keys():
-        whole = re.sub(rf"^[ \t]*{key}[ \t]*=.*\n", "", whole, count=1, flags=re.MULTILINE)
-    header = re.search(rf"^\ufeff?[ \t]*\[[ \t]*{section}[ \t]*\][^\n]*\n", whole, re.MULTILINE)
-    changed = whole[: header.end()] + lines + whole[header.end() :] if header else f"{whole}[{section}]\n{lines}"
-    if _parsed(changed) != _parsed(text) | {section: section_keys(text, section) | dict(wanted)}:
+    expected = _parsed(text) | {section: section_keys(text, section) | dict(wanted)}
+    document = tomlkit.parse(plain := text.removeprefix(_MARK))
+    table = document.setdefault(section, tomlkit.table())
+    for key, value in wanted.items():
+        has_own_line = isinstance(table, tomlkit.items.Table)
+        table[key] = tomlkit.item(value).comment("set by mosctl") if has_own_line else value
+    changed = text.removesuffix(plain) + tomlkit.dumps(document)
+    if _parsed(changed) != expected:
         raise ValueError(f"the keys did not end up in [{section}]")
     return changed
 
 
 def _parsed(text: str) -> dict[str, Any]:
-    return parse_toml(text.removeprefix("\ufeff"))
+    return parse_toml(text.removeprefix(_MARK))
