@@ -34,6 +34,7 @@ class ProcStat:
     flags = _Number(9)
     minflt = _Number(10)
     cminflt = _Number(11)
+    majflt = _Number(12)
     utime = _Number(14)
     stime = _Number(15)
     cutime = _Number(16)

@@ -24,7 +24,6 @@ Gauge = Callable[[], object]
 _LOOK_S: Final = 1.0
 _STEP_BYTES: Final = 64 << 10
 """Less is no progress.  Helpers that only wait and answer polls stay far below this in STALL_S."""
-_MINOR_FAULTS, _MAJOR_FAULTS = 7, 9
 
 
 class Stalled(TimeoutError):
@@ -95,8 +94,8 @@ def _handled_bytes(task: int | str) -> int:
     """What the task has read, written and faulted in.  A kernel without I/O accounting shows only the last."""
     count = 0
     with contextlib.suppress(OSError):  # or it has ended
-        _, fields = read_stat_line(task)
-        count = PAGE_BYTES * (int(fields[_MINOR_FAULTS]) + int(fields[_MAJOR_FAULTS]))
+        stat = read_stat_line(task)
+        count = PAGE_BYTES * (stat.minflt + stat.majflt)
         _, read, _, written, *_ = read_proc(task, "io").split()
         count += int(read) + int(written)
     return count
