@@ -1,8 +1,8 @@
 """Reads the home terminal for a foreground job that is away.  Input may be for the job, its pager or the shell.
 
 A body that is blocked reading gets input at once.  Any other body may be polling, so it gets what no other process has
-read after a moment, unless the job has a pager or is a worker of a process at home.  Input that is unread when the body
-ends is put back.
+read after a moment, unless that may be meant for another process, or the job is a worker of a process at home.  Input
+that is unread when the body ends is put back.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from migrated.relay.ends import WINDOW_BYTES, Post, hung_up
 from migrated.relay.messages import InputAnswer, TerminalInputFlushed, TerminalInputUnread
 from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.termios import type_in_front
-from migrated.resources.tty.other_readers import has_pager
+from migrated.resources.tty.other_readers import is_only_reader
 
-_UNREAD_S, _PAGER_S = 0.03, 1.0
+_UNREAD_S, _SHARED_S = 0.03, 1.0
 _KEPT_BYTES = 2 * WINDOW_BYTES
 """How much sent input is remembered.  More than can be unread: the window plus a pseudo terminal's buffer."""
 
@@ -85,8 +85,8 @@ class HomeTerminalSource(OnDemand):
             return
         if self._paused or not self._in_foreground():
             self._announce_again()
-        elif self._is_worker() or has_pager(self.fd, self._pids):
-            self._later(_PAGER_S, self._announce_again)
+        elif self._is_worker() or not is_only_reader(self.fd, self._pids):
+            self._later(_SHARED_S, self._announce_again)
         else:
             self._send_all()
 

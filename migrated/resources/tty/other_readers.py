@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.spawn import SHIM_NAMES
 from migrated.probe.blocked_reads import OWN_TERMINAL, wanted_bytes
-from migrated.probe.status import ProcessStatus, ProcessVanished, children, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, children_or_empty, parent_of, read_facts
 from migrated.probe.tree import Survey
 
 
@@ -33,20 +33,35 @@ def reader_elsewhere(found: Survey) -> int | None:
     return None
 
 
-def has_pager(terminal: int, job_pids: Collection[int]) -> bool:
-    """Whether another process of the job has opened `terminal` at a descriptor above 2, as pagers do.
+def is_only_reader(terminal: int, job_pids: Collection[int]) -> bool:
+    """Whether what is typed can be meant only for this job, or for whatever follows it.
 
-    Shells do that too, so processes with children do not count.
+    That is so if the job is alone in its process group.  It is also so if the job seems to read the terminal and no
+    other process of the group does, apart from its ancestors.  At most one job then holds input that it has not asked
+    for, so that input goes back in order.
     """
     devices = {os.fstat(terminal).st_rdev, OWN_TERMINAL}
     groups = {_group_of(pid) for pid in job_pids} - {None}
-    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
-        with contextlib.suppress(OSError, ProcessVanished):
-            if _group_of(pid) in groups and pid not in job_pids and not children(pid):
-                further = (fd for fd in os.listdir(f"/proc/{pid}/fd") if int(fd) > 2)
-                if any(stat_cached(f"/proc/{pid}/fd/{fd}").st_rdev in devices for fd in further):
-                    return True
+    own = {*job_pids, *(child for pid in job_pids for child in children_or_empty(pid))}
+    others = {int(name) for name in os.listdir("/proc") if name.isdigit() and _group_of(int(name)) in groups} - own
+    if not others:
+        return True
+    siblings = others.difference(*map(_ancestors, job_pids))
+    return any(_may_read(pid, devices) for pid in job_pids) and not any(_may_read(pid, devices) for pid in siblings)
+
+
+def _may_read(pid: int, devices: Collection[int]) -> bool:
+    """Whether one of the devices is its standard input, or is open at a descriptor above 2, as in a pager."""
+    with contextlib.suppress(OSError):  # it has ended
+        numbers = set(os.listdir(f"/proc/{pid}/fd")) - {"1", "2"}
+        return any(stat_cached(f"/proc/{pid}/fd/{fd}").st_rdev in devices for fd in numbers)
     return False
+
+
+def _ancestors(pid: int) -> Iterator[int]:
+    with contextlib.suppress(ProcessVanished):
+        while pid := parent_of(pid):
+            yield pid
 
 
 def _group_of(pid: int) -> int | None:
