@@ -30,7 +30,14 @@ from migrated.probe.job_limits import has_own_limits, limits_of
 from migrated.probe.network_filters import filtered_group
 from migrated.probe.paths import LONG_PATH
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
-from migrated.probe.status import ProcessVanished, children_of_thread, confining_label, read_rlimits, stat_fields
+from migrated.probe.status import (
+    ProcessVanished,
+    children_of_thread,
+    confining_label,
+    limits_cpu_time,
+    read_rlimits,
+    stat_fields,
+)
 from omprotocol.reason import Reason
 
 DESCRIPTORS_MAX: Final = 64
@@ -104,6 +111,8 @@ def _describe(pid: int) -> ProgramStart:
     if sid == pid and tty_device:
         raise StaysHome(NotPlaced.START_LEADS_SESSION())
     rlimits = read_rlimits(pid)
+    if limits_cpu_time(rlimits):
+        raise StaysHome(NotPlaced.START_CPU_LIMIT())
     descriptors = _descriptors(pid, rlimits)
     return ProgramStart(
         pid=pid,

@@ -190,6 +190,13 @@ _MADVISE: Final = ByArgument(
     },
     RECALL,
 )
+_RLIMIT_CPU = 0
+_LIMITS_CPU: Final = Recall(Cause.SYSTEM_CALL, "limit its CPU time")
+"""Each kernel counts only the time on its own node."""
+_SETRLIMIT: Final = ByArgument(0, {(_RLIMIT_CPU,): _LIMITS_CPU}, ANYWHERE)
+_PRLIMIT: Final = ByArgument(
+    1, {(_RLIMIT_CPU,): ByArgument(2, {(0,): _self_or_tree(0)}, _LIMITS_CPU)}, _self_or_tree(0)
+)
 _MLOCK_ONFAULT, _MCL_ONFAULT = 0x1, 0x4
 _LOCK_LATER: Final = Recall(Cause.SYSTEM_CALL, "lock its future memory")
 _MLOCK2: Final = _if_any(2, _MLOCK_ONFAULT, _LOCK_LATER, ANYWHERE)
@@ -467,7 +474,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     157: ("prctl", _PRCTL),
     158: ("arch_prctl", _ARCH_PRCTL),
     159: ("adjtimex", RECALL),
-    160: ("setrlimit", ANYWHERE),
+    160: ("setrlimit", _SETRLIMIT),
     161: ("chroot", Recall(Cause.PRECAUTION, "change its root directory")),
     162: ("sync", RECALL),
     163: ("acct", _IN_PLACE),
@@ -609,7 +616,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     299: ("recvmmsg", AT_HOME),
     300: ("fanotify_init", RECALL),
     301: ("fanotify_mark", RECALL),
-    302: ("prlimit64", _self_or_tree(0)),
+    302: ("prlimit64", _PRLIMIT),
     303: ("name_to_handle_at", RECALL),
     304: ("open_by_handle_at", RECALL),
     305: ("clock_adjtime", RECALL),

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import resource
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
@@ -368,6 +369,11 @@ def read_rlimits(pid: int, numbers: Iterable[int] = range(len(_LIMITS))) -> dict
     """RLIMIT_ number -> (soft, hard), for these numbers; empty for a process that is exiting.  Raises OSError."""
     limits = _parse_rlimits(read_proc(pid, "limits"))
     return {number: limits[number] for number in numbers if number in limits}
+
+
+def limits_cpu_time(rlimits: Mapping[int, tuple[int, int]]) -> bool:
+    """Whether this result of `read_rlimits` has a limit on CPU time."""
+    return rlimits.get(resource.RLIMIT_CPU, (_INFINITY,))[0] != _INFINITY
 
 
 @functools.lru_cache(maxsize=8)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterable
 from functools import partial
 
 from migrated.core.dormant_memory import DormantMapping
@@ -17,7 +18,7 @@ from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
 from migrated.linux.guest_cgroup import is_guest
 from migrated.linux.process_title import is_debugger, is_helper
-from migrated.linux.procfs import read_mount_ids
+from migrated.linux.procfs import fdinfo_field, read_mount_ids
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
@@ -31,9 +32,11 @@ from migrated.probe.status import (
     confining_label,
     descendants,
     is_32_bit,
+    limits_cpu_time,
     namespaces,
     personality_of,
     read_facts,
+    read_rlimits,
 )
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
@@ -112,6 +115,8 @@ class _TreeReading:
             with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
                 self._own[member.pid] = _own_reasons(member, self._tables[member.pid], checks)
         self._limits = [*limit_reasons({*tables, *self._zombies}, pid), *filter(None, [reserved_reason(self._tables)])]
+        if for_move:
+            self._limits += [*_cpu_limit_reasons(tables), *_directory_lock_reasons(self._tables)]
 
     def survey(self, left: tuple[DormantMapping, ...]) -> Survey:
         """The survey if these mappings stay at home.  Raises ProcessVanished."""
@@ -149,7 +154,7 @@ class _TreeReading:
 
 def inherited_reasons(pid: int) -> list[Reason]:
     """The reasons that also hold for every program that `pid` starts, such as a sandbox.  Raises ProcessVanished."""
-    return [*_class_reasons(read_facts(pid)), *_namespace_reasons(pid)]
+    return [*_class_reasons(read_facts(pid)), *_namespace_reasons(pid), *_cpu_limit_reasons([pid])]
 
 
 def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
@@ -204,6 +209,24 @@ def _class_reasons(facts: ProcessStatus) -> list[Reason]:
     if group := filtered_group(facts.pid):
         reasons.append(Why.NETWORK_FILTER(group=group))
     return reasons
+
+
+def _cpu_limit_reasons(pids: Iterable[int]) -> list[Reason]:
+    for pid in pids:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            if limits_cpu_time(read_rlimits(pid)):
+                return [Why.CPU_LIMIT()]
+    return []
+
+
+def _directory_lock_reasons(tables: Tables) -> list[Reason]:
+    """Its deputy would keep such a lock when the body has closed the directory."""
+    for pid, table in tables.items():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended, or closed a descriptor
+            for entry in table:
+                if entry.kind == "directory" and fdinfo_field(pid, entry.fd, "lock"):
+                    return [Why.LOCKED_DIRECTORY(path=entry.target)]
+    return []
 
 
 def _namespace_reasons(pid: int) -> list[Reason]:

@@ -29,6 +29,7 @@ class NotPlaced(Catalog):
         "it has a real-time scheduling policy, or is bound to some processors",
         "Start it without chrt and taskset.",
     )
+    START_CPU_LIMIT = "it has a limit on its CPU time", "Start it without ulimit -t."
     START_LIMITED = "its cgroup limits {what}"
     START_LEADS_SESSION = "it leads the session of a terminal"
     START_DESCRIPTOR = (

@@ -39,6 +39,8 @@ class Why(Catalog):
     )
     TRACED = "traced by process {tracer}", _DETACH
     TRACED_AWAY = "{name} is traced", _DETACH
+    CPU_LIMIT = "it has a limit on its CPU time, which each node would count anew", "Start it without ulimit -t."
+    LOCKED_DIRECTORY = "it holds a lock on the directory {path}", "It can move once it has released the lock."
     REAL_TIME = (
         "it has a real-time scheduling policy",
         "It can move with a normal policy: chrt --other --pid 0 {pid}.",

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import stat
 from collections.abc import AsyncIterator, Mapping, Sequence
 
 from migrated.core.file_locks import NONE, LockTarget
@@ -46,6 +47,9 @@ class GuestLocks(GuestSide):
             arrival.needs.adjusting = True
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if not self.guest.spec.is_local_guest and _stays_on_host(call):
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "lock a directory or a special file")
+            return True
         if not self._needs_home(call):
             return False
         if target := self._target_for_deputy(call):
@@ -97,3 +101,11 @@ class GuestLocks(GuestSide):
                     undo.callback(take_back, *places[one.lock.pid], one)
                     take_over(*places[one.lock.pid], one)
                 undo.pop_all()
+
+
+def _stays_on_host(call: InterceptedCall) -> bool:
+    """Whether the call changes a lock that only the host's kernel would see.  FUSE forwards those of regular files."""
+    if call.number == Call.FLOCK or call.integer(1) in CHANGES:
+        with contextlib.suppress(OSError):  # a bad descriptor, which the kernel reports
+            return not stat.S_ISREG(stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_mode)
+    return False

@@ -64,7 +64,7 @@ def nice() -> None:
 @row("resource limits, kept and changed")
 def limits() -> None:
     names = [name for name in dir(resource) if name.startswith("RLIMIT_") and name != "RLIMIT_CORE"]
-    resource.setrlimit(resource.RLIMIT_CPU, (5000, 6000))
+    resource.setrlimit(resource.RLIMIT_MSGQUEUE, (5000, 6000))
     before = {name: resource.getrlimit(getattr(resource, name)) for name in names}
     for turn in turns():
         for name, limit in before.items():

@@ -153,7 +153,11 @@ CASES = {
         "(offset := os.lseek(9, 0, os.SEEK_CUR))",
         "offset == 3",
     ],
-    "directory-lock": ["0", "libc.flock(os.open('/tmp', 0), 2)", "$ ! flock -n /tmp true"],
+    "lock-holder": [
+        "0",
+        "fcntl.lockf(os.open(path, os.O_CREAT | os.O_RDWR), fcntl.LOCK_EX, 1, 1 << 30)",  # SQLite's pending byte
+        python("struct.unpack('24xi4x', fcntl.fcntl(open('/tmp/PARENT'), fcntl.F_GETLK, bytes(32)))[0] == PID"),
+    ],
     "removed-directory": [
         "os.mkdir(path), os.chdir(path), os.rmdir(path)",
         "os.readlink('/proc/self/cwd') == path + ' (deleted)'",

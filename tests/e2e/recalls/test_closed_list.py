@@ -14,6 +14,8 @@ CALLS = {
     "use a kernel keyring": "checked(libc.syscall(250, 0, -4, 1))",
     "use Landlock": "checked(libc.syscall(444, 0, 0, 1))",
     "use an OFD lock": "checked(libc.fcntl(os.open('/tmp/recalled.py', 0), 37, bytes(32)))",
+    "lock a directory or a special file": "checked(libc.flock(os.open('/tmp', 0), 2))",
+    "limit its CPU time": "checked(libc.setrlimit(0, (ctypes.c_long * 2)(900, 900)))",
     "call system call 999": "checked(libc.syscall(999))",
     "call getpgid on a process outside its tree": "os.getpgid(1)",
     "create a socket other than TCP, UDP or unix": "socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)",
@@ -55,3 +57,21 @@ def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, p
     assert ask(process, "os.getpgid(os.getpid()) == os.getpgid(0), checked(libc.semctl(own, 0, 0))") == "(True, 0)"
     assert ask(process, "failed_execs(100)") == "0"
     assert where(home, process) == 2
+
+
+def test_a_process_with_a_limit_on_its_cpu_time_stays(home, process):
+    assert ask(process, "checked(libc.setrlimit(0, (ctypes.c_long * 2)(900, 900)))") == "0"
+    refused = home.run(["migrate", str(process.pid), "2"], check=False)
+    assert "a limit on its CPU time, which each node would count anew" in refused.stderr
+    assert where(home, process) != 2
+
+
+def test_a_lock_on_a_directory_excludes_others_until_it_is_released(home, process):
+    def is_free():
+        return home.run(["flock", "-n", folder, "true"], check=False).returncode == 0
+
+    ask(process, f"os.mkdir({(folder := f'/tmp/locked-{process.pid}')!r}), (fd := os.open({folder!r}, 0))")
+    migrate(home, process, 2)
+    assert (ask(process, "libc.flock(fd, 2)"), is_free()) == ("0", False)
+    assert "holds a lock on the directory" in home.run(["migrate", str(process.pid), "2"], check=False).stderr
+    assert (ask(process, "libc.close(fd)"), is_free()) == ("0", True)
