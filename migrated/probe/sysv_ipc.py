@@ -104,7 +104,7 @@ def _of_the_same_program(tree: set[int]) -> dict[int, ProcessStatus]:
     return {one.pid: one for one in found if one.pid not in tree and (is_apart(one.ppid) or is_apart(one.pid))}
 
 
-def _with_layouts(layouts: frozenset[tuple[str, ...]]) -> list[ProcessStatus]:
+def _with_layouts(layouts: frozenset[tuple[int, ...]]) -> list[ProcessStatus]:
     found = []
     for pid in possible_holders(_layouts_of, layouts):
         with contextlib.suppress(ProcessVanished):

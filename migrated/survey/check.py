@@ -40,7 +40,7 @@ from migrated.probe.status import (
 )
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
-from migrated.resources.interface.check import Check
+from migrated.resources.interface.check import Check, Tables
 from migrated.survey.dormant import dormant_numbers
 from migrated.survey.dormant_memory import dormant_memory
 from migrated.survey.size_limits import count_reasons, size_reasons
