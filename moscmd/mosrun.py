@@ -25,7 +25,7 @@ from moscmd.placement_watch import warn, watch_placement
 from moscmd.wide import WIDE_VARIABLE, widen
 from omprotocol.at_home import NotAtHome, come_home, require_home
 from omprotocol.control import request
-from omprotocol.errors import EXIT_NO_DAEMON, MosixError
+from omprotocol.errors import EXIT_NO_DAEMON, OTHER_PID_NAMESPACE, MosixError
 from omprotocol.job_mark import INEXACT_RECOVERY_VARIABLE, JOB_VARIABLE, NO_RECOVERY_VARIABLE
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import portable_variables
@@ -164,9 +164,9 @@ def _mosrun(arguments: Sequence[str]) -> int:
     except NotAtHome as error:
         warn(f"the program runs where its caller is, without these settings. {error.message}")
     except MosixError as error:
-        if error.exit_status != EXIT_NO_DAEMON:
+        if error.exit_status != EXIT_NO_DAEMON and error.code != OTHER_PID_NAMESPACE:
             raise MosixError(error.code, error.message, EXIT_OWN_FAULT) from None
-        if options.names_a_node:
+        if options.names_a_node or error.code == OTHER_PID_NAMESPACE:
             warn(f"the program runs at home. {error.message}")
         elif options.is_wide:
             warn(f"--wide counts only this node. {error.message}")
