@@ -309,8 +309,8 @@ class _Screen:
         elif key == "r":
             os.setpriority(os.PRIO_PROCESS, pid, int(self._ask(f"Nice value of {pid}: ")))
         else:
-            now = request("process.get", {"pid": pid})["lock"]
-            request("process.set", {"pid": pid, "set": {"lock": int(not now)}})
+            now = request("process.get", {"pid": pid, "cantmove": False})["lock"]
+            request("process.set", {"pid": pid, "set": {"lock": int(not now)}, "cantmove": False})
         self._sample()
         return ""
 

@@ -14,6 +14,7 @@ _HELPERS = (
     "omdiscd", "openmosix", "migrated.", "om-zygote", "om-home", "om-guest", "om-hold", "om-mfs-", "om-children",
     "om-files", "om-jail", "om-pages", "om-dump", "om-teller", "om-limits", "om-catcher", "om-placer", "om-standing",
     "om-spawner",
+    "om-reader",
 )  # fmt: skip
 
 

@@ -56,8 +56,14 @@ A path in a checkpoint verb is exact: each byte that is not UTF-8 is one of the 
 Python's `os.fsencode` turns back. Other names are only for showing, and may have U+FFFD or a spelled-out escape.
 Any name may contain control characters, so escape it before you print it.
 
-Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know. A request goes on if its
-caller disconnects, except that emptying this node starts no further move.
+Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know.
+
+If its caller closes the connection, a request that changes something goes on, except that emptying this node starts no
+further move. Work that only serves the answer [ends](requests.md#work-for-a-client).
+
+A client in a PID namespace below the daemon's gets the error `other-pid-namespace` for `process.list`, and for every
+request with the argument `pid`. So does a client outside the daemon's namespace whose request has `"own_pids": true`
+beside `verb`, as those of the commands have. Without that field, such a client means the node's PIDs.
 
 Below, a type in parentheses applies to all names since the last semicolon; other names are integers. `name?` may be
 absent, `type[]` is a list, `{type}` is an object with such values, and a slash separates alternatives. Unless described

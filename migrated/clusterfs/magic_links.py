@@ -51,7 +51,8 @@ def _guest_of(pid: int, run_dir: Path) -> GuestRecord | None:
 
 def _selected(pid: int, run_dir: Path) -> int:
     try:
-        rules = control.request("process.get", {"pid": pid}, timeout_s=_ASK_S, paths=Paths(run_dir=run_dir))
+        asked = {"pid": pid, "cantmove": False}
+        rules = control.request("process.get", asked, timeout_s=_ASK_S, paths=Paths(run_dir=run_dir))
         return int(rules.get("selected", 0))
     except (MosixError, TypeError, ValueError):
         return 0

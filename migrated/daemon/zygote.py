@@ -24,7 +24,7 @@ import msgspec
 
 from migrated.clusterfs import client_main, server_main
 from migrated.core.errors import ProcessGone
-from migrated.daemon import suspend_main
+from migrated.daemon import reader_main, suspend_main
 from migrated.daemon.preload import use_huge_pages, warm_up
 from migrated.deputy.process_lock import ProcessLocked
 from migrated.guest import main as guest_main
@@ -46,6 +46,7 @@ SHIMS: dict[str, Callable[[], int]] = {
     "standing": standing_main.main,
     "placer": placer_main.main,
     "hold": suspend_main.main,
+    "reader": reader_main.main,
     "mfs-client": client_main.main,
     "mfs-server": server_main.main,
 }

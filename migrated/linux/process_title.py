@@ -20,7 +20,7 @@ NAMES: Final = frozenset(
     for role in (
         *("zygote", "home", "guest", "hold", "jail", "files", "pages", "dump", "teller", "limits"),
         *("mfs-client", "mfs-server", "mfs-files", "mfs-digests"),
-        *("catcher", "placer", "standing", "spawner"),
+        *("catcher", "placer", "standing", "spawner", "reader"),
     )
 )
 """The names of all helpers."""

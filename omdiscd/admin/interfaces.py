@@ -5,9 +5,10 @@ They let each part be tested alone. The only implementation here is `NoMigration
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, Protocol, TypeVar
 
 from balancer.allowance import Allowance
 from migrated.core.hints import NO_HINTS, Hints
@@ -17,6 +18,7 @@ from omprotocol.errors import EXIT_FAILED, MosixError
 
 MoveTarget = int | Literal["home", "balance"]
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,8 +103,17 @@ class MigrationControl(Protocol):
     def nmigs(self, pid: int) -> int:
         """How often this local process has moved since it started; 0 for one that never did."""
 
+    def moved(self) -> Container[int]:
+        """The PIDs for which `nmigs` may not be 0. That reads /proc, and this does not."""
+
     def cantmove(self, pid: int) -> Sequence[str]:
         """Why the local process cannot move, as openMosix's `cantmove` keywords; empty when it can."""
+
+    async def reasons_of(self, pids: Collection[int]) -> Mapping[int, Sequence[str]]:
+        """`cantmove` of each process for a client, by a reader. A process that has ended has no reasons."""
+
+    async def read(self, reading: Callable[[], _Result]) -> _Result:
+        """See `omdiscd.io.readers.Readers.read`."""
 
     async def usage(self, pid: int) -> Usage | None:
         """The usage of a migrated process on its host, or None if unknown. Applies its own timeout."""
@@ -128,8 +139,17 @@ class NoMigration:
     def nmigs(self, pid: int) -> int:
         return 0
 
+    def moved(self) -> Container[int]:
+        return ()
+
     def cantmove(self, pid: int) -> Sequence[str]:
         return ()
+
+    async def reasons_of(self, pids: Collection[int]) -> Mapping[int, Sequence[str]]:
+        return dict.fromkeys(pids, ())
+
+    async def read(self, reading: Callable[[], _Result]) -> _Result:
+        return await asyncio.to_thread(reading)
 
     async def usage(self, pid: int) -> Usage | None:
         return None

@@ -6,11 +6,12 @@ A process that exits while it is being read gives `no-such-process`, never anoth
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
-from migrated.linux.procfs import read_proc
+from migrated.linux.procfs import read_proc, status_field
 from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
@@ -103,6 +104,14 @@ def job_of(pid: int) -> int:
 def exists(pid: int) -> bool:
     """Whether a process with this PID exists."""
     return pid > 0 and os.path.exists(f"/proc/{pid}")
+
+
+def is_being_killed(tid: int) -> bool:
+    """Whether the thread ends when its system call returns.  The kernel turns a fatal signal into a pending SIGKILL."""
+    try:
+        return bool(int(status_field(tid, "SigPnd"), 16) >> (signal.SIGKILL - 1) & 1)
+    except OSError:
+        return False  # it is outside this PID namespace
 
 
 def process_of(pid: int) -> int:

@@ -6,11 +6,11 @@ uids are that user's, which excludes setuid programs.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from omdiscd.admin import process_facts
@@ -36,7 +36,6 @@ class ProcessVerbs:
         self._processes = processes
         self._send_guest = send_guest
         self._sampler = ProcessLook()
-        self._sampler_lock = asyncio.Lock()
 
     def register(self, verbs: Registry) -> None:
         """Add the verbs."""
@@ -47,26 +46,12 @@ class ProcessVerbs:
 
     async def _table(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """The first `count` matching processes in order, or only `pid`; also the totals and the list of users."""
-        is_for_sending = args.get("guests") == "only"
         to_survey = {whole(args, "pid")} if "pid" in args else None
         listed = await self._processes.listing(args.get("cantmove") is True, to_survey=to_survey)
         places = {row["pid"]: row for row in listed}
-        async with self._sampler_lock:
-            rows = await asyncio.to_thread(
-                lambda: [_as_seen_by(caller, row, is_for_sending) for row in self._sampler.rows(places, places)]
-            )
-        if "pid" in args:
-            page = [row for row in rows if row.pid == whole(args, "pid")]
-            total = len(page)
-        else:
-            page, total = page_of(rows, _wanted(args))
-        return {
-            "rows": [as_plain(row) for row in page],
-            "total": total,
-            "all": len(rows),
-            "away": sum(1 for row in rows if row.node),
-            "users": sorted({row.user for row in rows})[:MAX_TOLD],
-        }
+        viewer = Caller(caller.uid, caller.gid, caller.pid, is_admin=caller.is_admin)  # without its connection
+        self._sampler, answer = await self._processes.read(partial(_read_table, self._sampler, places, viewer, args))
+        return answer
 
     async def _renice(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid, nice = check_steering(caller, args), whole(args, "value")
@@ -127,6 +112,25 @@ def _why_not(caller: Caller, owners: frozenset[int]) -> str:
     if not caller.is_admin:
         return "belongs to another user"
     return "belongs to the system: only root on its own node may control it" if min(owners) < FIRST_ORDINARY_UID else ""
+
+
+def _read_table(
+    sampler: ProcessLook, places: dict[int, dict[str, Any]], caller: Caller, args: dict[str, Any]
+) -> tuple[ProcessLook, dict[str, Any]]:
+    """In a reader: the sampler with its new CPU times, and the answer to `process.table`."""
+    rows = [_as_seen_by(caller, row, args.get("guests") == "only") for row in sampler.rows(places, places)]
+    if "pid" in args:
+        page = [row for row in rows if row.pid == whole(args, "pid")]
+        total = len(page)
+    else:
+        page, total = page_of(rows, _wanted(args))
+    return sampler, {
+        "rows": [as_plain(row) for row in page],
+        "total": total,
+        "all": len(rows),
+        "away": sum(1 for row in rows if row.node),
+        "users": sorted({row.user for row in rows})[:MAX_TOLD],
+    }
 
 
 def _wanted(args: dict[str, Any]) -> Wanted:

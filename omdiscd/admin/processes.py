@@ -17,16 +17,13 @@ from typing import Any
 
 import psutil
 
-from migrated.core.reasons.staying import Why
 from migrated.mfs.server.undo.set_aside_store import KeptDirectory, SetAsideStore
 from migrated.probe.relatives import PROXY_CHILD_NAME
-from migrated.probe.shared_readings import SharedReadings
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.rules_file import load_rules, save_rules
 from omdiscd.core.admin_process import DEFAULT_RULES, ProcessIdentity, ProcessRules, ProcessRulesTable, set_rule
-from omdiscd.io.survey_thread import surveyed
 from omdiscd.io.time_slices import in_slices
 from omprotocol.errors import EXIT_REFUSED, MosixError
 from omprotocol.rhythm import next_beat
@@ -75,6 +72,7 @@ class ProcessSettings:
 
     def __init__(self, migration: MigrationControl, state_dir: Path) -> None:
         self._migration = migration
+        self.read = migration.read
         self._state_dir = state_dir
         self._stored = load_rules(state_dir)
         self._table = ProcessRulesTable(self._stored)
@@ -121,8 +119,9 @@ class ProcessSettings:
             raise not_yours(pid)
 
     async def reasons(self, pid: int) -> list[str]:
-        """Why the process cannot move.  Raises MosixError `no-such-process`."""
-        return list(await surveyed(self._migration.cantmove, pid))
+        """Why the process cannot move.  Raises MosixError, such as `no-such-process`."""
+        process_facts.read_stat(pid)
+        return list((await self._migration.reasons_of([pid]))[pid])
 
     def facts(self, pid: int, reasons: list[str] | None = None) -> dict[str, Any]:
         """Where the process is, how often it moved, why it cannot, and its settings, as plain values.
@@ -163,7 +162,7 @@ class ProcessSettings:
         If given, `only` limits the rows, and `to_survey` those that get cantmove.
         """
         away = {pid: process for process in self._migration.away() for pid in process.tree}
-        paused = self.paused()
+        paused, moved = self.paused(), self._migration.moved()
         guests = {guest.pid: guest for guest in self._migration.guests()}
         no_jail = ("", process_facts.pid_namespace(os.getpid()))
         homes = ((process_facts.pid_namespace(guest.pid), guest.home) for guest in guests.values())
@@ -174,7 +173,7 @@ class ProcessSettings:
         parts = {child: pid for pid, process in away.items() for child in _helpers_of(pid, process.is_placed)}
         async for pid in in_slices(pids):
             process = away.get(pid)
-            nmigs = process.nmigs if process else self._migration.nmigs(pid)
+            nmigs = process.nmigs if process else self._migration.nmigs(pid) if pid in moved else 0
             where = process.node if process else 0
             is_locked = pid in locked and bool(_state_of(locked[pid]))  # not yet a child younger than CARRY_ON_S
             rows.append({"pid": pid, "where": where, "nmigs": nmigs, "lock": is_locked})
@@ -217,14 +216,9 @@ class ProcessSettings:
                         row["kept_in"] = kept.path
 
     async def _add_reasons(self, rows: list[dict[str, Any]]) -> None:
-        shared = SharedReadings()
+        reasons = await self._migration.reasons_of([row["pid"] for row in rows])
         for row in rows:
-            try:
-                row["cantmove"] = list(await surveyed(self._migration.cantmove, row["pid"], shared))
-            except MosixError:
-                row["cantmove"] = []
-            except OSError:
-                row["cantmove"] = [Why.SYSTEM()]  # not even root may inspect it
+            row["cantmove"] = list(reasons[row["pid"]])
 
     async def run(self) -> None:
         """Update and store the rules table periodically, until cancelled. Idle while the table is empty."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 from migrated.daemon.refusal import refusal
@@ -21,7 +22,6 @@ from omdiscd.admin.processes import ProcessSettings
 from omdiscd.admin.store import load_settings, save_settings, sync_settings
 from omdiscd.configuration.openmosix_config import OpenmosixConfig, apply_to
 from omdiscd.core import admin
-from omdiscd.io.survey_thread import surveyed
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
 from omprotocol.rhythm import next_beat
 
@@ -143,12 +143,8 @@ class AdminService:
         """Raise MosixError for failures known in advance: `unmovable`, `no-such-node`, `no-such-process`."""
         process_facts.read_stat(pid)
         self._check_destination(to)
-        if to != "home":
-            await surveyed(self._refuse_unmovable, pid)
-
-    def _refuse_unmovable(self, pid: int) -> None:
-        if reasons := self.migration.cantmove(pid):
-            raise refusal(pid, reasons, EXIT_FAILED)
+        if to != "home" and (reasons := await self.processes.reasons(pid)):
+            raise await self.migration.read(partial(refusal, pid, reasons, EXIT_FAILED))
 
     def start_move(self, pid: int, to: MoveTarget) -> None:
         """Start moving a local process in the background; the result is logged."""

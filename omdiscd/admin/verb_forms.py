@@ -154,6 +154,7 @@ def _evacuation(summary: str) -> VerbForm:
     return VerbForm(summary, EvacuationResult, {"node": NODE})
 
 
+_EXAMINE = VerbArgument(bool, "false: do not examine the process, and leave `cantmove` empty")
 _OWN_PID = VerbArgument(int, "a process of this node; the caller if 0 or absent")
 _CANTMOVE = VerbArgument(bool, "also find out why each process cannot move, which is slow")
 _STEERED = {"pid": PID, "start": VerbArgument(int, "its start time in clock ticks, from `process.table`", True)}
@@ -198,7 +199,9 @@ FORMS = {
         WhoisResult,
         {"node": NODE, "address": VerbArgument(str, "an IPv4 address; it takes precedence over `node`")},
     ),
-    "process.get": VerbForm("The settings and the place of a process.", ProcessResult, {"pid": PID}),
+    "process.get": VerbForm(
+        "The settings and the place of a process.", ProcessResult, {"pid": PID, "cantmove": _EXAMINE}
+    ),
     "process.set": VerbForm(
         "Changes settings of a process.",
         ProcessResult,
@@ -211,7 +214,7 @@ FORMS = {
                 "A process that sets its own `lock` to 0 also gets `consent`, and may then be moved inside a service",
                 True,
             ),
-            "cantmove": VerbArgument(bool, "false: do not examine the process, and leave `cantmove` empty"),
+            "cantmove": _EXAMINE,
         },
     ),
     "process.place": VerbForm(

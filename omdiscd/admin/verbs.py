@@ -148,11 +148,11 @@ class AdminVerbs:
         raise MosixError("no-such-node", f"Node at {wanted} is not configured", EXIT_NOT_FOUND)
 
     async def _process_get(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        return await self._facts_of(whole(args, "pid"))
+        return await self._facts_of(whole(args, "pid"), args)
 
-    async def _facts_of(self, pid: int) -> dict[str, Any]:
+    async def _facts_of(self, pid: int, args: dict[str, Any]) -> dict[str, Any]:
         processes = self._service.processes
-        return processes.facts(pid, await processes.reasons(pid))
+        return processes.facts(pid, [] if args.get("cantmove") is False else await processes.reasons(pid))
 
     async def _process_set(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = whole(args, "pid", caller.pid) or caller.pid
@@ -163,7 +163,7 @@ class AdminVerbs:
             wanted = {"consent": 1} | wanted
         for name, value in wanted.items():
             self._service.processes.set(pid, str(name), value, caller.uid, caller.is_admin)
-        return self._service.processes.facts(pid, []) if args.get("cantmove") is False else await self._facts_of(pid)
+        return await self._facts_of(pid, args)
 
     async def _process_place(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = whole(args, "pid", caller.pid) or caller.pid

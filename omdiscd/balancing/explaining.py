@@ -19,7 +19,6 @@ from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.io.survey_thread import surveyed
 from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -74,7 +73,7 @@ class Explaining:
         away = next((process for process in self._migration.away() if pid in process.tree), None)
         if away is None:
             identity = process_facts.read_stat(pid).identity
-            reasons = await surveyed(self._migration.cantmove, self._surveyed_for(pid))
+            (reasons,) = (await self._migration.reasons_of([self._surveyed_for(pid)])).values()
             here = self._explain_local(pid, node, reasons)
             here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
             here.text[1:1] = self._migration.instructions.history((pid, identity.start_ticks))

@@ -1,8 +1,8 @@
 """The server of the control socket: JSON lines from local users, answered in order.
 
 Connections are limited in number and have timeouts. A client that sends garbage, too little or too much, or never
-reads, is disconnected and never delays other clients. An exception ends its request or connection, never the server. A
-handler is not cancelled when its caller disconnects: work such as a move runs to its end. The registry checks access.
+reads, is disconnected and never delays other clients. An exception ends its request or connection, never the server.
+`omdiscd.io.client_work` says what ends when a caller disconnects. The registry checks access.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import select
 import socket
 from collections import Counter
 from pathlib import Path
@@ -20,6 +21,7 @@ import msgspec
 
 from omdiscd.control.credentials import caller_of
 from omdiscd.control.registry import Caller, Registry
+from omdiscd.io.client_work import serving
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.json_names import decode_json, encode_json
 from omprotocol.timeouts import scaled
@@ -165,9 +167,9 @@ class ControlServer:
             return False
         caller.has_other_pids |= request.own_pids and caller.pid == 0
         try:
-            answer = encode_json(
-                {"ok": True, "result": await self._registry.handle(caller, request.verb, request.args)}
-            )
+            with serving(f"uid {caller.uid}", lambda: caller.is_gone or _has_hung_up(writer)):
+                result = await self._registry.handle(caller, request.verb, request.args)
+            answer = encode_json({"ok": True, "result": result})
         except MosixError as error:
             answer = _error_line(error)
         except Exception:
@@ -189,6 +191,15 @@ class ControlServer:
                 await writer.drain()
         except (TimeoutError, OSError):
             caller.is_gone = True
+
+
+def _has_hung_up(writer: asyncio.StreamWriter) -> bool:
+    """The end of its input does not show that: a client that has only shut down its sending still gets an answer."""
+    if writer.is_closing():
+        return True
+    poller = select.poll()
+    poller.register(writer.get_extra_info("socket"), select.POLLHUP)
+    return bool(poller.poll(0))
 
 
 def _error_line(error: MosixError) -> bytes:

@@ -30,6 +30,7 @@ from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import check_machine
 from omdiscd.doctor.overhearing import overhear
 from omdiscd.doctor.people import check_people
+from omdiscd.io.client_work import while_wanted
 from omdiscd.io.interfaces import interface_names, present_interfaces
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.user_names import ordinary_users
@@ -110,7 +111,7 @@ class Doctor:
         only = whole(args, "node", 0)
         if only and only != self._node.number and only not in self._expected():
             raise unknown_node(only)
-        async with self._one_at_a_time:
+        async with while_wanted(), self._one_at_a_time:
             isolation = await self._isolation()
             expected = self._expected()
             others = {node: address for node, address in sorted(expected.items()) if only in (0, node)}

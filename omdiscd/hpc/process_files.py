@@ -181,7 +181,7 @@ async def _go(service: AdminService, visitor: Visitor, pid: int, name: str, text
 
 
 async def _uninterrupted(work: Awaitable[_Result]) -> _Result:
-    """A signal does not interrupt a survey, because programs do not expect EINTR from these files."""
+    """Only a fatal signal ends a survey, because programs do not expect EINTR from these files."""
     survey = asyncio.ensure_future(work)
     while not survey.done():
         with contextlib.suppress(asyncio.CancelledError):

@@ -17,9 +17,11 @@ from migrated.mfs.protocol import fuse_structs as fs
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, error_reply, forgets, reply
+from omdiscd.admin.process_facts import is_being_killed
 from omdiscd.hpc.answers import Answers
 from omdiscd.hpc.errno_of import errno_of
 from omdiscd.hpc.tree import Directory, Visitor
+from omdiscd.io.client_work import serving
 from omprotocol.errors import MosixError
 
 log = logging.getLogger(__name__)
@@ -91,7 +93,7 @@ class HpcServer:
         if isinstance(answer, bytes):
             self._device.send(reply(head.unique, answer))
         else:
-            task = self._tasks.create_task(self._wait(head.unique, answer), name=f"hpc {head.unique}")
+            task = self._tasks.create_task(self._wait(head.unique, request.visitor, answer), name=f"hpc {head.unique}")
             self._waiting[head.unique] = task
 
     def _unanswered(self, request: KernelRequest) -> None:
@@ -115,9 +117,10 @@ class HpcServer:
         if task is not None:
             task.cancel()
 
-    async def _wait(self, unique: int, answer: Awaitable[bytes]) -> None:
+    async def _wait(self, unique: int, visitor: Visitor, answer: Awaitable[bytes]) -> None:
         try:
-            message = reply(unique, await answer)
+            with serving(f"uid {visitor.uid}", lambda: is_being_killed(visitor.pid)):
+                message = reply(unique, await answer)
         except asyncio.CancelledError:
             # The caller was interrupted or the daemon is stopping; either way the request needs a reply.
             message = error_reply(unique, errno.EINTR)

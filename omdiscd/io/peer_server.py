@@ -1,8 +1,8 @@
 """The server for other nodes: TLS on TCP 4660, one request and one answer per connection.
 
 Connections are limited in number and have timeouts. Only nodes of this cluster pass the handshake, and the peer's node
-number comes from its certificate, never from the request. An exception ends its connection, never the server. A handler
-runs to its end even if its peer disconnects.
+number comes from its certificate, never from the request. An exception ends its connection, never the server.
+`omdiscd.io.client_work` says what ends when a peer disconnects.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from omdiscd.io.client_work import serving
 from omprotocol.certificates import peer_node
 from omprotocol.errors import MosixError
 from omprotocol.frames import FRAME_LIMIT_BYTES, FrameError, encode_frame, read_frame
@@ -168,7 +169,8 @@ class PeerServer:
                 raise MosixError("bad-request", f"This node speaks protocol version {PROTOCOL_VERSION}.")
             if request.get("progress") is True:
                 peer = replace(peer, progress=_report_to(writer))
-            answer = encode_frame({"ok": True, "result": await self._registry.handle(peer, verb, args)})
+            with serving(f"node {peer.node}", lambda: reader.at_eof() or writer.is_closing()):
+                answer = encode_frame({"ok": True, "result": await self._registry.handle(peer, verb, args)})
         except MosixError as error:
             answer = encode_frame({"ok": False, "error": error.to_wire()})
         except Exception:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from migrated.checkpoint.saving.traits import JobTraits, read_traits
 from migrated.probe.status import ProcessVanished, descendants
+from omdiscd.admin.interfaces import ProcessAway
 from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller
 from omdiscd.migration.service import Migration
@@ -27,10 +30,8 @@ class TraitsGatherer:
         self._node, self._migration = node, migration
 
     async def of_job(self, root: int) -> JobTraits:
-        """Raises ProcessVanished."""
-        pids = {root, *await asyncio.to_thread(descendants, root)}
-        away = [one for one in self._migration.away() if not pids.isdisjoint(one.tree)]
-        traits = await asyncio.to_thread(_at_home, pids, [one.pid for one in away])
+        """Raises MosixError, such as `no-such-process`."""
+        traits, away = await self._migration.read(partial(_at_home, root, self._migration.away()))
         hosts = {one.node for one in away}
         for part in await asyncio.gather(*(self._ask(host, [one.pid for one in away]) for host in hosts)):
             traits.add(part)
@@ -53,11 +54,18 @@ class TraitsGatherer:
 
     async def _of_guests(self, home: int, pids: list[int]) -> JobTraits:
         roots = [one.pid for one in self._migration.guests() if one.home == home and one.home_pid in pids]
-        return await asyncio.to_thread(lambda: read_traits(_with_descendants(roots), is_home=False))
+        return await self._migration.read(partial(_on_host, roots))
 
 
-def _at_home(pids: set[int], deputies: list[int]) -> JobTraits:
-    return read_traits(pids - _with_descendants(deputies), is_home=True)
+def _at_home(root: int, all_away: Sequence[ProcessAway]) -> tuple[JobTraits, list[ProcessAway]]:
+    """The traits of the job's processes at home, and those of its trees that are away."""
+    pids = {root, *descendants(root)}
+    away = [one for one in all_away if not pids.isdisjoint(one.tree)]
+    return read_traits(pids - _with_descendants([one.pid for one in away]), is_home=True), away
+
+
+def _on_host(roots: list[int]) -> JobTraits:
+    return read_traits(_with_descendants(roots), is_home=False)
 
 
 def _with_descendants(roots: list[int]) -> set[int]:

@@ -7,6 +7,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -42,7 +43,6 @@ class Checkpoints:
         self._migration, self._run_dir = migration, node.paths.run_dir
         self._jobs, self._traits = JobList(node.paths.state_dir), TraitsGatherer(node, migration)
         self._queue = SaveQueue(migration.holds, self._run_dir)
-        self._searching = asyncio.Lock()
         self._starting, self._writing = asyncio.Lock(), asyncio.Lock()
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -95,21 +95,9 @@ class Checkpoints:
 
     async def _surroundings(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = _own_job(caller, args).pid
-        async with self._searching:  # at a shutdown, all threads would read /proc and starve the loop
-            found = await asyncio.to_thread(self._find_surroundings, pid, caller, is_writer=self._queue.is_saving(pid))
-        return dict(msgspec.to_builtins(found))
-
-    def _find_surroundings(self, pid: int, caller: Caller, *, is_writer: bool) -> KnownSurroundings:
-        this_boot = boot_id()
-        jobs = [job for job in self._jobs.read(caller.uid) if job.boot_id == this_boot]
-        running = [job for job in jobs if job.has_saver()]
-        commands = {caller.pid, *([parent_of(caller.pid)] if is_writer else [])}
-        # A shutdown may have ended the other writers of a log already.
-        logs = {file for job in jobs if job.is_due or job in running for file in job.logs}
-        own = next((job for job in running if job.pid == pid), None)
-        saver = SaverSettings(own.path, own.every_s, own.tmpdir, own.is_hung_up) if own else SaverSettings()
-        sharing = outside_sharing(pid, commands | {job.saver_pid for job in running}, logs, saver.tmpdir)
-        return KnownSurroundings(saver, sharing, own is not None and own.saver_pid == parent_of(caller.pid))
+        is_writer = self._queue.is_saving(pid)
+        find = partial(_find_surroundings, self._jobs, pid, caller.uid, caller.pid, is_writer=is_writer)
+        return dict(msgspec.to_builtins(await self._migration.read(find)))
 
     async def _tell_traits(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         return dict(msgspec.to_builtins(await self._traits.of_job(_own_job(caller, args).pid)))
@@ -170,6 +158,19 @@ class Checkpoints:
             await start_restarter(order)
         log.info("keeper.started", extra={"uid": caller.uid})
         return {}
+
+
+def _find_surroundings(listed: JobList, pid: int, uid: int, caller: int, *, is_writer: bool) -> KnownSurroundings:
+    this_boot = boot_id()
+    jobs = [job for job in listed.read(uid) if job.boot_id == this_boot]
+    running = [job for job in jobs if job.has_saver()]
+    commands = {caller, *([parent_of(caller)] if is_writer else [])}
+    # A shutdown may have ended the other writers of a log already.
+    logs = {file for job in jobs if job.is_due or job in running for file in job.logs}
+    own = next((job for job in running if job.pid == pid), None)
+    saver = SaverSettings(own.path, own.every_s, own.tmpdir, own.is_hung_up) if own else SaverSettings()
+    sharing = outside_sharing(pid, commands | {job.saver_pid for job in running}, logs, saver.tmpdir)
+    return KnownSurroundings(saver, sharing, own is not None and own.saver_pid == parent_of(caller))
 
 
 def _own_job(caller: Caller, args: dict[str, Any]) -> ProcessStatus:

@@ -10,7 +10,8 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -28,6 +29,7 @@ from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.jail.placed_processes import PlacedAway, PlacedGuest
 from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
+from migrated.survey.cantmove import reasons_of_each
 from migrated.wire.standing_offer import STANDING_VERB
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
@@ -37,7 +39,7 @@ from omdiscd.configuration.sections import MigrationForm
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.program_keys import program_of
-from omdiscd.io.survey_thread import surveyed
+from omdiscd.io.readers import Readers
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.instructions import InstructionMoves
 from omdiscd.migration.precedence import Rank, Turns
@@ -45,6 +47,7 @@ from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -124,6 +127,7 @@ class Migration:
         self.service = MigrationService(self._facts, self._veto, terms, (form.first_port, form.last_port))
         self.guest_ports = range(form.first_port, form.last_port + 1)
         self.holds = Suspensions(node.paths.run_dir, self.service.shims)
+        self.read = Readers(self.service.shims).read
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
         if offer.get("root") != "local" and (why := self._refusal_of_root(offered_uids(offer))):
@@ -249,9 +253,19 @@ class Migration:
         """How often this local process has moved since it started."""
         return self.service.moves(pid)
 
+    def moved(self) -> Container[int]:
+        """The PIDs for which `nmigs` may not be 0."""
+        return self.service.moved()
+
     def cantmove(self, pid: int) -> Sequence[str]:
         """Reasons why the local process cannot move; empty when it can."""
         return self.service.reasons(pid)
+
+    async def reasons_of(self, pids: Collection[int]) -> Mapping[int, Sequence[Reason]]:
+        """`cantmove` of each process for a client, by a reader. A process that has ended has no reasons."""
+        at_home = self.service.without_shim(pids)
+        found = await self.read(partial(reasons_of_each, at_home)) if at_home else {}
+        return {pid: found.get(pid, ()) for pid in pids}
 
     async def usage(self, pid: int) -> Usage | None:
         """The usage of a migrated process on its host; None if its shim does not know or does not answer."""
@@ -310,7 +324,8 @@ class Migration:
             self._report_attempt(attempt.failed(error))
             if isinstance(error, MosixError) and error.code == "unmovable" and error.reasons and not by_balancer:
                 is_home = attempt.origin == self._node.number
-                raise await asyncio.to_thread(refusal, pid, error.reasons, error.exit_status, is_home=is_home) from None
+                detailed = partial(refusal, pid, error.reasons, error.exit_status, is_home=is_home)
+                raise await self.read(detailed) from None
             raise
         if not report.get("already"):
             self._report_attempt(attempt.done(report))
@@ -462,7 +477,7 @@ class Migration:
 
     async def _cantmove(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_process_or_deputy(args.get("pid"))
-        reasons = await surveyed(self.service.reasons, facts.pid)
+        reasons = (await self.reasons_of([facts.pid]))[facts.pid]
         return {"pid": facts.pid, "reasons": reasons, "causes": [reason.to_wire() for reason in reasons]}
 
     async def _list_away(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:

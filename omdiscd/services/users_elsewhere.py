@@ -20,6 +20,7 @@ from omdiscd.admin.process_verbs import check_steering
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
+from omdiscd.io.client_work import while_wanted
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.process_rows import FIRST_ORDINARY_UID, command_line
@@ -68,8 +69,10 @@ class UsersElsewhere:
             return await self._verbs.handle(caller, verb, inner)
         user = AskedUser(caller.uid, await asyncio.to_thread(account_name, caller.uid), caller.is_admin)
         body = {"verb": verb, "args": inner, "user": msgspec.to_builtins(user)}
-        within_s = READING_S if verb in READING else STEERING_S
-        return await self._node.call_peer(node, PEER_VERB, body, within_s, caller.progress)
+        if verb in STEERING:
+            return await self._node.call_peer(node, PEER_VERB, body, STEERING_S, caller.progress)
+        async with while_wanted():
+            return await self._node.call_peer(node, PEER_VERB, body, READING_S, caller.progress)
 
     async def _asked(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         verb, inner = _verb(args), _inner(args)

@@ -6,7 +6,8 @@ They use no sockets or processes: functions answer the calls to other nodes, and
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import pickle
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from migrated.core.hints import Hints
@@ -64,8 +65,17 @@ class FakeMigration:
     def nmigs(self, pid: int) -> int:
         return sum(1 for moved, _ in self.moves if moved == pid)
 
+    def moved(self) -> set[int]:
+        return {pid for pid, _ in self.moves}
+
     def cantmove(self, pid: int) -> Sequence[str]:
         return self.reasons.get(pid, [])
+
+    async def reasons_of(self, pids: Collection[int]) -> Mapping[int, Sequence[str]]:
+        return await asyncio.to_thread(lambda: {pid: self.cantmove(pid) for pid in pids})
+
+    async def read(self, reading: Callable[[], Any]) -> Any:
+        return await asyncio.to_thread(pickle.loads(pickle.dumps(reading)))
 
     async def usage(self, pid: int) -> Usage | None:
         return self.uses.get(pid)

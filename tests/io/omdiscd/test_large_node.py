@@ -139,6 +139,12 @@ def test_no_descriptor_is_read_of_a_tree_with_too_many_processes(monkeypatch) ->
         assert reasons_of_each([parent]) == {parent: ["it has 5 processes, and at most 4 can move"]}
 
 
+async def test_a_listing_counts_the_moves_only_of_processes_that_have_moved(service, migration) -> None:
+    migration.moves, migration.nmigs = [(os.getpid(), 2)], lambda _pid: 7
+    rows = await service.processes.listing(False)
+    assert {row["pid"]: row["nmigs"] for row in rows if row["nmigs"]} == {os.getpid(): 7}
+
+
 def test_shared_readings_find_the_same_holders() -> None:
     (passed, _), (own, _) = pipes = os.pipe(), os.pipe()
     links = [os.readlink(f"/proc/self/fd/{fd}") for fd in (passed, own)]
