@@ -20,6 +20,7 @@ from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, first_id
 from migrated.linux.poll import until_readable
 from migrated.mfs.client.connection import LAZY_S, Ended, ProxyConnection, ProxyEndReason
 from migrated.mfs.client.device import FuseDevice
+from migrated.mfs.client.order_gate import PlainGate
 from migrated.mfs.protocol.fuse_constants import UNANSWERED
 from migrated.mfs.protocol.fuse_structs import HEADER
 from migrated.mfs.protocol.fuse_wire import error_reply
@@ -118,9 +119,7 @@ class Branch:
                 return stream
 
     async def _run_connection(self, stream: ssl.SSLSocket) -> ProxyEndReason:
-        self._line = line = ProxyConnection(
-            self._device.fd, stream, Counts(), self._notify_blocking, for_everybody=True
-        )
+        self._line = line = ProxyConnection(self._device.fd, stream, Counts(), PlainGate(self._notify_blocking))
         self._stream_fd = stream.fileno()
         self._loop.add_reader(self._stream_fd, self._step, True)
         try:

@@ -33,6 +33,7 @@ from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.file_cache import FileCache
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.proxy import run_proxy
@@ -199,18 +200,8 @@ def _run_fuse_proxy(
     paths = Paths(run_dir=Path(spec.run_dir), state_dir=Path(spec.state_dir))
     copies = HostCopies(DigestTable(paths.run_dir))
     cached = CachedReads(FileCache(paths, f"{spec.home_id or spec.home} {spec.uid}"))
-    end = run_proxy(
-        fuse_fd,
-        stream,
-        mounted,
-        stall_s=spec.silence_s,
-        order=order,
-        copies=copies,
-        jobs=jobs,
-        held=held,
-        roots=roots,
-        cached=cached,
-    )
+    jail = JailParts(copies, cached, jobs, roots, held)
+    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, jail=jail)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from migrated.mfs.client.connection import ProxyConnection
+from migrated.mfs.client.jail_parts import JailParts
+from migrated.mfs.client.order_gate import PlainGate
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
@@ -51,7 +53,8 @@ class Ends:
         self._home, stream = socket.socketpair()
         for end in (self._kernel, self._home, stream):
             end.setblocking(False)
-        self.line = ProxyConnection(self._device.fileno(), stream, None, lambda _: None, for_everybody=for_everybody)
+        jail = None if for_everybody else JailParts()
+        self.line = ProxyConnection(self._device.fileno(), stream, None, PlainGate(lambda _: None), jail)
         self.top = self.ask(Opcode.LOOKUP, ROOT_ID, b".\0").node
 
     def ask(self, opcode: int, node: int, body: bytes, user: int = 0) -> Answer:

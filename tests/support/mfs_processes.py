@@ -19,6 +19,7 @@ from migrated.linux.resumable_stream import Stream
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy import STALL_S, run_proxy
 from migrated.mfs.modes import ServerConfig
@@ -111,7 +112,8 @@ def fork_pump(
 
     def work() -> int:
         copies = None if host_root is None else HostCopies(DigestTable(host_root / "run"), str(host_root).rstrip("/"))
-        end = run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, copies=copies, jobs=jobs, held=held)
+        jail = JailParts(copies, jobs=jobs, held=held)
+        end = run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, jail=jail)
         return _STATUS[end.reason]
 
     return _fork(keep, work)

@@ -10,10 +10,11 @@ lease lasts.  Home sends some replies before the kernel asks (see mfs/server/sta
 from __future__ import annotations
 
 import stat
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.order_gate import OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.client.pushed_replies import PushedReplies, slots_of
 from migrated.mfs.protocol.extensions import Extension
@@ -42,17 +43,6 @@ _UNREAD_BYTES_MAX: Final = 4 << 20
 """The oldest contents beyond this are dropped, and the kernel reads them from home."""
 
 
-class PageDropper(Protocol):
-    """Writes messages to /dev/fuse in order, in a thread that never waits for a directory's lock."""
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether a message has yet to be written."""
-
-    def tell(self, message: memoryview) -> None:
-        """Queue a message."""
-
-
 class _Asking(NamedTuple):
     """A request for attributes, or one that changes something.  `slots`: the names that it is about."""
 
@@ -68,9 +58,9 @@ class CompilerMode(ProxyMode):
     extensions = KNOWS_NO_OPENS
     may_be_late = numbers_jobs = True
 
-    def __init__(self, jobs: JobNumbers, held: HeldRequests, dropper: PageDropper) -> None:
+    def __init__(self, jobs: JobNumbers, held: HeldRequests, gate: OrderGate) -> None:
         super().__init__()
-        self._jobs, self._held, self._dropper = jobs, held, dropper
+        self._jobs, self._held, self._gate = jobs, held, gate
         self._pushed, self._outputs = PushedReplies(), CompilerOutputs()
         self._asking: dict[int, _Asking] = {}
         self._attributes: dict[int, tuple[float, bytes]] = {}
@@ -157,12 +147,10 @@ class CompilerMode(ProxyMode):
         if error == NEEDS_HOME and asking.opcode != Opcode.LOOKUP:
             self._held.hold(unique, asking.thread, b"use a FIFO, or a program on a noexec mount")
             return True
-        is_queued = self._dropper.is_busy
+        is_queued = self._gate.queues_attributes(message)
         if not error:
             body = bytes(message[REPLY_HEADER_BYTES:])
             self._record(asking.opcode, asking.node_id, body, now, may_keep=not is_queued)
-        if is_queued:
-            self._dropper.tell(message)
         return is_queued
 
     def notified(self, code: int, message: memoryview, now: float) -> None:
@@ -172,7 +160,7 @@ class CompilerMode(ProxyMode):
             self._announced = parse_about_node(message)
         elif code == Extension.DROP_PAGES:
             self._forget(node_id := parse_about_node(message)[0])
-            self._dropper.tell(memoryview(invalidate_pages(node_id)))
+            self._gate.drop_compilers_pages(memoryview(invalidate_pages(node_id)))
         elif code == Extension.PUSHED_ENTRY:
             directory, rest = parse_about_node(message)
             name, _, entry = rest.partition(b"\0")

@@ -15,17 +15,14 @@ import ssl
 import struct
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, Stream, pending
-from migrated.mfs.client.cached_reads import CachedReads
-from migrated.mfs.client.compiler_mode import PageDropper
 from migrated.mfs.client.held_requests import HeldRequests
-from migrated.mfs.client.host_copies import HostCopies
-from migrated.mfs.client.job_roots import JobRoots
-from migrated.mfs.client.order_gate import GATED, OrderGate
+from migrated.mfs.client.jail_parts import JailParts
+from migrated.mfs.client.order_gate import GATED, PlainGate
 from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.protocol.dir_leases import DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import XattrCache
@@ -34,9 +31,7 @@ from migrated.mfs.protocol.fuse_constants import FMODE_EXEC, UNANSWERED, Notify,
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
 from migrated.mfs.protocol.fuse_structs import HEADER, OPEN_IN, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
-    ASKS_ATTRIBUTES,
     HEADER_BYTES,
-    MAKES_OR_REMOVES_NAMES,
     MAX_REQUEST_BYTES,
     NO_ANSWER,
     REPLY_HEADER_BYTES,
@@ -91,15 +86,10 @@ class Ended(Exception):
 class ProxyConnection:
     """One connection to a file server. `fuse_fd` and `stream` are non-blocking, and the caller keeps owning them.
 
-    `order` enables write-behind; a RequestOrder also counts the RELEASEs that others can notice. `slowly` is given the
-    messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
-    home because root sees more names than others. `copies` enables reading equal files from the host's disk.
-    `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
-    `roots` marks the changes that the root of a job asks for.
-    `held` takes the requests for stand-ins and 32-bit programs (see second_mounts and programs_32_bit).
-    `dropper` drops pages instead of `slowly`, so that the reply which makes a lock file can wait for that alone.
-    `cached` spares home the sending of what the host's cache has.
-    `gate` holds back what would break the rule of order.
+    * `order` enables write-behind. A RequestOrder also counts the RELEASEs that others can notice.
+    * `gate` holds back what would break the rule of order, and writes the messages that can block.
+    * `jail` is None for /mfs. That mount is for all users, so LISTXATTR goes to home: root sees more names than others.
+    * `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
     """
 
     def __init__(
@@ -107,16 +97,9 @@ class ProxyConnection:
         fuse_fd: int,
         stream: Stream,
         order: Counts | None,
-        slowly: Callable[[memoryview], None],
-        *,
-        for_everybody: bool = False,
-        copies: HostCopies | None = None,
+        gate: PlainGate,
+        jail: JailParts | None = None,
         modes: Mapping[int, ProxyMode] | None = None,
-        roots: JobRoots | None = None,
-        held: HeldRequests | None = None,
-        dropper: PageDropper | None = None,
-        cached: CachedReads | None = None,
-        gate: OrderGate | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -124,10 +107,9 @@ class ProxyConnection:
         self._fuse_fd = fuse_fd
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
-        self._write_blocking = slowly
-        self._held, self._dropper = held, dropper
-        self._crossed: set[int] = set()
-        """The requests for attributes that were at home when an invalidation of pages arrived."""
+        self._gate = gate
+        parts = jail or JailParts()
+        self._copies, self._cached, self._roots, self._held = parts.copies, parts.cached, parts.roots, parts.held
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
         self._inbox = buffer(BATCH_BYTES)
@@ -136,14 +118,13 @@ class ProxyConnection:
         """The opcodes of the requests that home has yet to answer."""
         self._executing: dict[int, int] = {}
         """The calling thread of each of those that opens a program."""
-        self._send_wants_read = self._recv_wants_write = self._dropping_pages = False
+        self._send_wants_read = self._recv_wants_write = False
         self._received_at = 0.0
         self._xattrs = XattrCache()
-        self._xattr_opcodes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
+        self._xattr_opcodes = {Opcode.GETXATTR} if jail is None else {Opcode.GETXATTR, Opcode.LISTXATTR}
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
-        self._copies, self._modes, self._mode = copies, modes or {}, ProxyMode()
-        self._roots, self._cached, self._gate = roots, cached, gate
+        self._modes, self._mode = modes or {}, ProxyMode()
         self._late_until_s = 0.0
         """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
@@ -202,14 +183,13 @@ class ProxyConnection:
         _, opcode, unique, node_id = _REQUEST.unpack_from(request)
         now, self.more_soon = time.monotonic(), False
         self.requests += 1
-        gate = self._gate if opcode in GATED else None
-        if gate is not None and gate.holds_request(opcode, node_id, request, now, self._mode.closes):
+        if opcode in GATED and self._gate.holds_request(opcode, node_id, request, now, self._mode.closes):
             return True
         return self._serve(request, opcode, unique, node_id, now)
 
     def take_passed(self) -> None:
         """Take the requests that the gate holds no longer, as far as there is room."""
-        while self._gate is not None and self._gate.passed and self.has_room():
+        while self._gate.passed and self.has_room():
             request = self._gate.passed.popleft()
             _, opcode, unique, node_id = _REQUEST.unpack_from(request)
             self.room()[: len(request)] = request
@@ -340,7 +320,7 @@ class ProxyConnection:
         with contextlib.suppress(Ended):  # unmounted: no process is waiting
             while self._pending:
                 self._write(error_reply(self._pending.popitem()[0], error))
-            for unique in () if self._gate is None else self._gate.abandon():
+            for unique in self._gate.abandon():
                 self._write(error_reply(unique, error))
 
     def send(self) -> None:
@@ -439,13 +419,14 @@ class ProxyConnection:
     def _notify(self, code: int, message: memoryview) -> None:
         """Handle an unsolicited message. Invalidating names or pages can block; invalidating attributes cannot."""
         self._mode.notified(code, message, self._received_at)
-        if code in (Notify.INVAL_ENTRY, Extension.ECHO):
-            self._write_blocking(message)
-            if code == Notify.INVAL_ENTRY and self._gate is not None:
-                self._forget_attributes(directory := number_in(message))
-                self._gate.names.add(directory)
+        if code == Notify.INVAL_ENTRY:
+            if self._gate.expire_name(message):
+                self._forget_attributes(number_in(message))
+        elif code == Extension.ECHO:
+            self._gate.notify(message)
         elif code == Extension.STALE_PAGES:
-            self._drop_pages(memoryview(invalidate_pages(number_in(message))))
+            stale = memoryview(invalidate_pages(number_in(message)))
+            self._gate.drop_pages(stale, self._pending, before_next_reply=False)
         elif code == Extension.FORGET_WANTED:
             self._forgets_wanted.append(number_in(message))
         elif code == Extension.NO_XATTRS:
@@ -476,17 +457,6 @@ class ProxyConnection:
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
             self._invalidate(message)
 
-    def _drop_pages(self, message: memoryview) -> None:
-        """The kernel ignores attributes that an invalidation has crossed, and a read then trusts the cached pages.
-
-        So those replies wait for the drop. Later ones must not, or the kernel would ignore them too.
-        """
-        if self._dropper is None:
-            self._write_blocking(message)
-            return
-        self._dropper.tell(message)
-        self._crossed.update(unique for unique, opcode in self._pending.items() if opcode in ASKS_ATTRIBUTES)
-
     def _store(self, message: bytes | memoryview) -> None:
         with contextlib.suppress(OSError):  # the kernel has forgotten the inode
             os.write(self._fuse_fd, message)
@@ -497,8 +467,7 @@ class ProxyConnection:
         if offset >= 0:
             if self._copies is not None:
                 self._copies.forget(node_id)
-            self._drop_pages(message)
-            self._dropping_pages = True
+            self._gate.drop_pages(message, self._pending, before_next_reply=True)
             return
         with contextlib.suppress(OSError):  # the kernel has forgotten the inode
             os.write(self._fuse_fd, message)
@@ -519,8 +488,6 @@ class ProxyConnection:
             return
         self.replies += 1
         opcode, thread = self._pending.pop(unique), self._executing.pop(unique, 0)
-        follows_drop = opcode in MAKES_OR_REMOVES_NAMES or unique in self._crossed
-        self._crossed.discard(unique)
         if opcode == Opcode.READ and self._cached is not None:
             message = self._cached.complete(unique, _REPLY.unpack_from(message)[1], message)
         if self._mode.takes_reply(unique, message, self._received_at):
@@ -528,13 +495,7 @@ class ProxyConnection:
         if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:
             self._held.hold(unique, thread, b"start the 32-bit program " + message[REPLY_HEADER_BYTES:])
             return
-        write: Callable[[memoryview], None] = self._write
-        if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
-            self._dropping_pages, write = False, self._write_blocking
-        elif follows_drop and self._dropper is not None and self._dropper.is_busy:
-            write = self._dropper.tell
-        if self._gate is None or not self._gate.holds_reply(opcode, message, write, self._received_at):
-            write(message)
+        self._gate.pass_reply(opcode, unique, message, self._write, self._received_at)
 
     def _write(self, reply: bytes | memoryview) -> None:
         try:

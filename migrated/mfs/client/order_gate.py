@@ -1,24 +1,47 @@
 """The one place at which the FUSE proxy holds requests and replies back, to keep the rule of order.
 
-A request waits for names that are about to expire (see expiring_names), or at a sync point. A reply waits only at a
-sync point (see protocol/sync_points). `now` is in monotonic seconds.
+A request waits for one of two things:
+
+* one for a directory's attributes, until the directory's invalidated names have expired (see expiring_names);
+* an unlock or a change of a name, at a sync point (see protocol/sync_points).
+
+A reply from home passes these steps, in this order:
+
+1. In a compiler jail, a reply with attributes queues in the compilers' dropper while that is busy, and skips the rest.
+2. A reply that grants a lock or changes a name waits at a sync point, if its job shares an offset.
+3. It is written in the first of these ways that applied when it arrived:
+   a. by the notifier, if it is the first reply after an INVAL_INODE of pages;
+   b. by the dropper, if that is busy, and the reply changes a name or has attributes that a drop has crossed;
+   c. at once.
+
+The notifier and the droppers are threads, since the kernel expires a name only under the lock of its directory, and
+drops a page only under the lock of that page. Each writes its messages in order.
+
+* The dropper drops pages. It never waits for the notifier, since its replies may be what unlocks a directory.
+* The notifier expires names and answers echoes. Each of its messages first waits for the dropper's earlier ones.
+* The compilers' dropper drops the pages of DROP_PAGES. It is apart because it also delays writes, for whose pages the
+  dropper may wait.
+
+/mfs has only step 3a, and its notifier drops the pages too. `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
 from migrated.core.file_locks import NONE
+from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.expiring_names import ExpiringNames
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN, REPLY_HEADER
-from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES, REPLY_HEADER_BYTES
+from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES
+from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.sync_points import SyncPoints, SyncScope
 from omprotocol.timeouts import scaled
@@ -28,6 +51,7 @@ _PATIENCE_S: Final = scaled(10.0)
 _LOCKS: Final = frozenset({Opcode.SETLK, Opcode.SETLKW})
 GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, Opcode.FLUSH})
 """The opcodes of the requests that `holds_request` must see."""
+_Write = Callable[[memoryview], None]
 
 
 class _Held(NamedTuple):
@@ -40,24 +64,85 @@ class _Held(NamedTuple):
     find_thread: Callable[[], int | None] = lambda: None
 
 
-class OrderGate:
-    """True while it holds something. Then call `poll` often, and whenever the proxy's end of `points` is readable."""
+class PlainGate:
+    """The gate of /mfs, which holds no request. `notify` queues a message for the notifier, and never blocks."""
 
-    def __init__(
-        self, names: ExpiringNames, points: SyncPoints | None, jobs: JobNumbers | None, roots: JobRoots | None
-    ) -> None:
-        self.names = names
+    def __init__(self, notify: _Write) -> None:
+        self.notify = notify
         self.passed: deque[bytes] = deque()
         """The requests that wait no longer, for the connection to take."""
+        self._next_follows_drop = False
+
+    def expire_name(self, message: memoryview) -> bool:
+        """Pass on an INVAL_ENTRY. Returns whether the kernel's next request for the directory must go to home."""
+        self.notify(message)
+        return False
+
+    def drop_pages(self, message: memoryview, pending: Mapping[int, int], *, before_next_reply: bool) -> None:
+        """Pass on an invalidation of pages. `pending` has the opcodes of the requests that home has yet to answer."""
+        self._next_follows_drop |= before_next_reply
+        self._drop(message, pending)
+
+    def holds_request(self, opcode: int, node_id: int, request: memoryview, now: float, closes: LocalClose) -> bool:
+        """Whether the request is kept for `passed`."""
+        return False
+
+    def pass_reply(self, opcode: int, unique: int, reply: memoryview, write: _Write, now: float) -> None:
+        """Steps 2 and 3 for a reply from home. `write` gives it to the kernel at once."""
+        self._writer(write)(reply)
+
+    def abandon(self) -> list[int]:
+        """Forget all that is held. Returns the requests, which the caller must fail."""
+        return []
+
+    def _drop(self, message: memoryview, pending: Mapping[int, int]) -> None:
+        self.notify(message)
+
+    def _writer(self, otherwise: _Write) -> _Write:
+        follows_drop, self._next_follows_drop = self._next_follows_drop, False
+        return self.notify if follows_drop else otherwise
+
+
+class OrderGate(PlainGate):
+    """The gate of a jail. It owns the three threads, so call `end` before closing the non-blocking `fuse_fd`.
+
+    True while it holds something. Then call `poll` often, and whenever the proxy's end of `points` is readable.
+    """
+
+    def __init__(
+        self, fuse_fd: int, points: SyncPoints | None, jobs: JobNumbers | None, roots: JobRoots | None
+    ) -> None:
+        self._dropper, self._compilers_dropper = BlockingNotifier(fuse_fd), BlockingNotifier(fuse_fd)
+        self._notifier = BlockingNotifier(fuse_fd, after=self._dropper)
+        super().__init__(self._notifier.tell)
+        self.echoes = self._notifier.echoes
+        """A socket that yields the requests which answer home's echoes."""
+        self._names = ExpiringNames(fuse_fd, self._notifier)
         self._points, self._jobs, self._roots = points, jobs, roots
+        self._crossed: set[int] = set()
+        """The requests for attributes that were at home when the last invalidation of pages arrived."""
         self._held: dict[int, _Held] = {}
         self._acquiring: dict[int, int] = {}
         """The requests whose replies are sync points, each with its job."""
 
+    def expire_name(self, message: memoryview) -> bool:
+        self.notify(message)
+        self._names.add(number_in(message))
+        return True
+
+    def drop_compilers_pages(self, message: memoryview) -> None:
+        """Pass on an invalidation of pages that all later attributes must follow."""
+        self._compilers_dropper.tell(message)
+
+    def queues_attributes(self, reply: memoryview) -> bool:
+        """Step 1. Returns whether the reply is queued, and so must not be given to `pass_reply`."""
+        if is_busy := self._compilers_dropper.is_busy:
+            self._compilers_dropper.tell(reply)
+        return is_busy
+
     def holds_request(self, opcode: int, node_id: int, request: memoryview, now: float, closes: LocalClose) -> bool:
-        """Whether the request is kept for `passed`."""
         if opcode in ASKS_ATTRIBUTES:
-            return node_id in self.names and self._holds_for_names(node_id, request, now)
+            return node_id in self._names and self._holds_for_names(node_id, request, now)
         if self._points is None or (opcode == Opcode.FLUSH and not closes.may_be_locked(request)):
             return False
         if not (header := HEADER.unpack(request)).pid:  # the caller is outside the jail, and may be the shim's loop
@@ -70,18 +155,19 @@ class OrderGate:
             return False
         return self._synchronizes(header.unique, job, partial(self.passed.append, bytes(request)), now)
 
-    def holds_reply(self, opcode: int, reply: memoryview, write: Callable[[memoryview], None], now: float) -> bool:
-        """Whether the reply is kept, to be given to `write` later."""
-        if opcode == Opcode.LOOKUP:
-            if (found := int.from_bytes(reply[REPLY_HEADER_BYTES:][:8], "little")) in self.names:
-                self.names.distrust(found)
-            return False
-        if not self._acquiring:
-            return False
-        _, error, unique = REPLY_HEADER.unpack(reply)
-        if (job := self._acquiring.pop(unique, None)) is None or error:
-            return False
-        return self._synchronizes(unique, job, partial(write, memoryview(bytes(reply))), now)
+    def pass_reply(self, opcode: int, unique: int, reply: memoryview, write: _Write, now: float) -> None:
+        follows_drop = opcode in MAKES_OR_REMOVES_NAMES or unique in self._crossed
+        self._crossed.discard(unique)
+        write = self._writer(self._dropper.tell if follows_drop and self._dropper.is_busy else write)
+        if opcode == Opcode.LOOKUP and (found := number_in(reply)) in self._names:
+            self._names.distrust(found)
+        job = self._acquiring.pop(unique, None)
+        if (
+            job is None
+            or REPLY_HEADER.unpack(reply).error
+            or not self._synchronizes(unique, job, partial(write, memoryview(bytes(reply))), now)
+        ):
+            write(reply)
 
     def __bool__(self) -> bool:
         return bool(self._held or self.passed)
@@ -101,11 +187,24 @@ class OrderGate:
             self._held.pop(unique).release()
 
     def abandon(self) -> list[int]:
-        """Forget all that is held. Returns the requests, which the caller must fail."""
         uniques = [*self._held, *(HEADER.unpack(request).unique for request in self.passed)]
         self._held.clear()
         self.passed.clear()
         return uniques
+
+    def end(self) -> None:
+        """Stop the threads and wait for them. The caller must have answered the requests that it has read."""
+        self._compilers_dropper.end()
+        self._dropper.end()
+        self._notifier.end()
+
+    def _drop(self, message: memoryview, pending: Mapping[int, int]) -> None:
+        """The kernel ignores attributes that an invalidation has crossed, and a read then trusts the cached pages.
+
+        So those replies wait for the drop. Later ones must not, or the kernel would ignore them too.
+        """
+        self._dropper.tell(message)
+        self._crossed = {unique for unique, opcode in pending.items() if opcode in ASKS_ATTRIBUTES}
 
     def _holds_for_names(self, directory: int, request: memoryview, now: float) -> bool:
         header = HEADER.unpack(request)
@@ -116,10 +215,10 @@ class OrderGate:
         return True
 
     def _are_names_out_of_the_way(self, held: _Held) -> bool:
-        if held.directory not in self.names:
+        if held.directory not in self._names:
             return True
-        if must_pass := self.names.may_be_in_the_way(held.find_thread):
-            self.names.distrust(held.directory)  # so that the next walk asks again
+        if must_pass := self._names.may_be_in_the_way(held.find_thread):
+            self._names.distrust(held.directory)  # so that the next walk asks again
         return must_pass
 
     def _synchronizes(self, unique: int, job: int, release: Callable[[], None], now: float) -> bool:

@@ -15,15 +15,11 @@ from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from migrated.linux.resumable_stream import Stream, pending
-from migrated.mfs.client.blocking_notifications import BlockingNotifier
-from migrated.mfs.client.cached_reads import RETRY_MS, CachedReads
+from migrated.mfs.client.cached_reads import RETRY_MS
 from migrated.mfs.client.compiler_mode import CompilerMode
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason
-from migrated.mfs.client.expiring_names import ExpiringNames
 from migrated.mfs.client.held_requests import HeldRequests
-from migrated.mfs.client.host_copies import HostCopies
-from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.mfs.client.job_roots import JobRoots
+from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.order_gate import OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode, StandingMode
 from migrated.mfs.protocol.extensions import Extension
@@ -41,6 +37,7 @@ _GATE_MS: Final = 1
 _QUEUED_MAX: Final = 4096
 """A flush reads at most this many requests, in case the body makes new ones as fast as they are answered."""
 _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
+_NO_PARTS: Final = JailParts()
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,11 +57,7 @@ def run_proxy(
     *,
     stall_s: float | None = STALL_S,
     order: Order | None = None,
-    copies: HostCopies | None = None,
-    jobs: JobNumbers | None = None,
-    held: HeldRequests | None = None,
-    roots: JobRoots | None = None,
-    cached: CachedReads | None = None,
+    jail: JailParts = _NO_PARTS,
 ) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
@@ -75,11 +68,6 @@ def run_proxy(
     * `stall_s` limits home's silence while a reply is outstanding; None means no limit.
     * `order` enables write-behind. Its creator keeps other messages from overtaking the writes, and with a
       RequestOrder the closes too.
-    * `copies` lets it read system files from the host's disk if they are equal to home's.
-    * `jobs` tells the server of a standing connection which job has made a request.
-    * `held` takes the requests that need a recall. With `jobs`, it lets the connection be that of a compiler jail.
-    * `roots` tells the server which changes the root of a job has asked for.
-    * `cached`, with `copies`, lets it share the large files that it fetches with other proxies.
 
     Network errors are reported in the result, not raised.
     """
@@ -88,37 +76,19 @@ def run_proxy(
         if stream.family in (socket.AF_INET, socket.AF_INET6):
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
-        dropper = BlockingNotifier(fuse_fd)  # its replies must not queue behind a name whose directory they lock
-        notifier = BlockingNotifier(fuse_fd, after=dropper)
-        compilers_dropper = BlockingNotifier(fuse_fd)  # it also delays writes, for whose pages `dropper` may wait
         flushes = order if isinstance(order, RequestOrder) else None
-        modes: dict[int, ProxyMode] = {} if flushes is None else {Extension.LATE_WRITES: StandingMode(jobs)}
-        if modes and jobs is not None and held is not None:
-            modes[Extension.NO_OPENS] = CompilerMode(jobs, held, compilers_dropper)
-        points = None if flushes is None else flushes.sync_points
-        gate = OrderGate(ExpiringNames(fuse_fd, notifier), points, jobs, roots)
-        connection = ProxyConnection(
-            fuse_fd,
-            stream,
-            order,
-            notifier.tell,
-            copies=copies,
-            modes=modes,
-            roots=roots,
-            held=held,
-            dropper=dropper,
-            cached=cached,
-            gate=gate,
-        )
+        gate = OrderGate(fuse_fd, None if flushes is None else flushes.sync_points, jail.jobs, jail.roots)
+        modes: dict[int, ProxyMode] = {} if flushes is None else {Extension.LATE_WRITES: StandingMode(jail.jobs)}
+        if modes and jail.jobs is not None and jail.held is not None:
+            modes[Extension.NO_OPENS] = CompilerMode(jail.jobs, jail.held, gate)
+        connection = ProxyConnection(fuse_fd, stream, order, gate, jail, modes)
         try:
-            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held, gate)
+            _run(connection, fuse_fd, stream, stop_fd, stall_s, flushes, jail.held, gate)
         except Ended as end:
             return ProxyResult(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
             connection.fail(errno.ENOTCONN)
-            compilers_dropper.end()
-            dropper.end()
-            notifier.end()
+            gate.end()
     finally:
         os.close(fuse_fd)
 
@@ -127,7 +97,6 @@ def _run(
     connection: ProxyConnection,
     fuse_fd: int,
     stream: Stream,
-    echoes: socket.socket,
     stop_fd: int | None,
     stall_s: float | None,
     flushes: RequestOrder | None,
@@ -150,7 +119,7 @@ def _run(
         if wanted != fuse_mask:
             fuse_mask = wanted
             poller.register(fuse_fd, wanted)
-            poller.register(echoes, wanted)
+            poller.register(gate.echoes, wanted)
             if flushes is not None:
                 poller.register(flushes.asked, wanted)
         wanted = select.POLLIN | select.POLLOUT if connection.wants_to_write() else select.POLLIN
@@ -176,7 +145,7 @@ def _run(
             elif flushes is not None and fd == flushes.asked:
                 _begin_flush(connection, fuse_fd, flushes)
             elif connection.has_room():
-                connection.take(echoes.recv_into(connection.room()))
+                connection.take(gate.echoes.recv_into(connection.room()))
         if gate:
             gate.poll(time.monotonic())
             if flushes is not None:

@@ -38,7 +38,7 @@ def forget_wanted(node_id: int) -> bytes:
 
 
 def number_in(message: bytes | memoryview) -> int:
-    """The node id in one of those two messages, or the number in an ECHO."""
+    """The node id in one of those two messages, in an INVAL_ENTRY or in the reply to a LOOKUP; or an ECHO's number."""
     return int.from_bytes(message[REPLY_HEADER_BYTES:][: _NUMBER.size], "little")
 
 

@@ -5,6 +5,8 @@ import os
 import struct
 
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason
+from migrated.mfs.client.jail_parts import JailParts
+from migrated.mfs.client.order_gate import PlainGate
 from migrated.mfs.client.proxy_modes import StandingMode
 from migrated.mfs.protocol import content_digests, dir_leases, empty_xattrs, fuse_wire, open_leases, write_behind
 from migrated.mfs.protocol import fuse_structs as structs
@@ -62,7 +64,8 @@ def _write_slowly(message: memoryview) -> None:
 def run(data: bytes) -> bool:
     content_digests.parse_content_message(memoryview(data))
     stream, order, kernel = ByteStream(), RequestOrder(), os.open(os.devnull, os.O_WRONLY)
-    connection = ProxyConnection(kernel, stream, order, _write_slowly, modes={Extension.LATE_WRITES: StandingMode()})
+    modes = {Extension.LATE_WRITES: StandingMode()}
+    connection = ProxyConnection(kernel, stream, order, PlainGate(_write_slowly), JailParts(), modes)
     try:
         for part in filter(None, data.split(SEPARATOR)):
             stream.unread = part
