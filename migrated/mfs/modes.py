@@ -52,8 +52,8 @@ class ServerConfig:
         return self.mode is ServerMode.BODY or self.is_standing
 
     @property
-    def may_tag_devices(self) -> bool:
-        """Whether the proxy may ask for each file's device (see core/devices.py), which only a jail can show."""
+    def tags_devices(self) -> bool:
+        """Whether attributes tell each file's device (see core/devices.py), which only a jail can show."""
         return self.watches
 
     @property

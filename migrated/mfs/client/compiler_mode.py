@@ -19,7 +19,6 @@ from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.client.pushed_replies import PushedReplies, slots_of
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode
-from migrated.mfs.protocol.fuse_init import KNOWS_NO_OPENS
 from migrated.mfs.protocol.fuse_structs import ATTR, ATTR_HEAD, ENTRY_HEAD, HEADER, READ_IN, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
@@ -55,7 +54,6 @@ class _Asking(NamedTuple):
 class CompilerMode(ProxyMode):
     """The kernel's only FLUSH goes to home, which answers that no more are to come."""
 
-    extensions = KNOWS_NO_OPENS
     may_be_late = numbers_jobs = True
 
     def __init__(self, jobs: JobNumbers, held: HeldRequests, gate: OrderGate) -> None:

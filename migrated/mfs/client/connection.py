@@ -229,10 +229,9 @@ class ProxyConnection:
         mode.forwarded(opcode, unique, node_id, request)
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
-            modes = sum(one.extensions for one in self._modes.values())
-            others = 0 if self._copies is None else HAS_COPIES
-            others |= 0 if self._held is None else HOLDS_STAND_INS | HOLDS_PROGRAMS
-            offer_extensions(request[HEADER_BYTES:], modes | others)
+            copies = 0 if self._copies is None else HAS_COPIES
+            holds = 0 if self._held is None else HOLDS_STAND_INS | HOLDS_PROGRAMS
+            offer_extensions(request[HEADER_BYTES:], copies | holds)
         elif opcode == Opcode.OPEN and mode.has_unused():
             # How home opens a file depends on its other handles, so the releases go first.
             both = mode.give_back() + request

@@ -9,7 +9,6 @@ from __future__ import annotations
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_init import KNOWS_STANDING, REPORTS_OPENS
 from migrated.mfs.protocol.fuse_wire import reply
 from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.locked_files import LockedFiles
@@ -20,8 +19,6 @@ from migrated.mfs.protocol.open_leases import OpenLeaseCache, open_report
 class ProxyMode:
     """For a moved job, and for /mfs."""
 
-    extensions = 0
-    """The bits by which the proxy offers this mode."""
     may_be_late = False
     """Whether acknowledged writes and closes may wait for the next request."""
     numbers_jobs = False
@@ -77,7 +74,6 @@ class ProxyMode:
 class StandingMode(ProxyMode):
     """Adds open leases, new files and locked files.  `jobs` tells home which job has made a request."""
 
-    extensions = KNOWS_STANDING | REPORTS_OPENS
     may_be_late = numbers_jobs = True
 
     def __init__(self, jobs: JobNumbers | None = None) -> None:

@@ -12,10 +12,10 @@ PAGE_BYTES: Final = 4096
 _LOW_FLAGS: Final = 0xFFFFFFFF
 _OLD_BYTES: Final = 16
 _TAGS_AT: Final = 63
-"""The last of the request's reserved bytes.  A proxy sets it if its guest shim understands the tags of core/devices."""
+"""The last of the request's reserved bytes.  Only a file server of PREVIOUS_PROTOCOL reads it."""
 _EXTENSIONS_AT: Final = 62
 """The reserved byte before it, in which a proxy sets these bits."""
-KNOWS_STANDING, HAS_COPIES, REPORTS_OPENS, KNOWS_NO_OPENS, HOLDS_STAND_INS, HOLDS_PROGRAMS = 1, 2, 4, 8, 16, 32
+HAS_COPIES, HOLDS_STAND_INS, HOLDS_PROGRAMS = 2, 16, 32
 
 
 class InitIn(NamedTuple):
@@ -91,18 +91,13 @@ def parse_init(body: Buffer) -> InitIn:
 
 
 def ask_for_tags(body: memoryview) -> None:
-    """In the proxy: change the kernel's offer so that it asks for tagged attributes."""
+    """In the proxy: change the kernel's offer so that it asks for the tags of core/devices."""
     if len(body) > _TAGS_AT:
         body[_TAGS_AT] = 1
 
 
-def asks_for_tags(body: Buffer) -> bool:
-    """Whether `ask_for_tags` has changed this offer."""
-    return len(body) > _TAGS_AT and body[_TAGS_AT] == 1
-
-
 def offer_extensions(body: memoryview, extensions: int) -> None:
-    """In the proxy: add to the kernel's offer the extensions that it knows."""
+    """In the proxy: add to the kernel's offer the bits for the parts that it has."""
     if len(body) > _EXTENSIONS_AT:
         body[_EXTENSIONS_AT] = extensions
 

@@ -3,5 +3,5 @@
 from typing import Final
 
 JOB_SLOTS: Final = 4096
-"""A job's entry is `job % JOB_SLOTS`.  Home gives no two running jobs the same one, so hosts of all releases must agree
+"""A job's entry is `job % JOB_SLOTS`.  Home gives no two running jobs the same one, so home and host must agree
 on this value."""

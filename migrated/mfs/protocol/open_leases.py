@@ -5,7 +5,7 @@ leased file, and gives it a file of its own when it takes a lock. A lease ends w
 attributes. The proxy releases home's handle after the last derived one.
 
 The undo log must know what each job has read. So the proxy reports each open that it answers, as a FORGET of no lookups
-that travels with the next request. An older server ignores that.
+that travels with the next request.
 """
 
 from __future__ import annotations

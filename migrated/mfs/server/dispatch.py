@@ -21,12 +21,8 @@ from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
     HOLDS_PROGRAMS,
     HOLDS_STAND_INS,
-    KNOWS_NO_OPENS,
-    KNOWS_STANDING,
-    REPORTS_OPENS,
     InitChoice,
     agree,
-    asks_for_tags,
     offered_extensions,
     parse_init,
 )
@@ -373,20 +369,14 @@ class ServedConnection:
         if self.session.locks is not None:
             flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
         offer = parse_init(body)
-        self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
+        self.session.tags_devices = options.tags_devices
         self.session.recalls_for_32_bit = bool(offered_extensions(body) & HOLDS_PROGRAMS)
         self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
-        if self.session.watch is not None:  # that message has no bit of its own, and is older than this one
-            self.session.watch.knows_stale_pages = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None
         if options.is_standing:
-            if not offered_extensions(body) & KNOWS_STANDING:
-                raise OSError(errno.EPROTO, "the host's proxy cannot serve a standing connection")
             self.session.after_reply += notification(Extension.LATE_WRITES)
-        if self.session.standing_opens is not None and self._undo is not None:
-            self.session.standing_opens.may_lease = bool(offered_extensions(body) & REPORTS_OPENS)
-        if options.mode is ServerMode.COMPILER and offered_extensions(body) & KNOWS_NO_OPENS:
+        if options.mode is ServerMode.COMPILER:
             self._compilers = CompilerOperations(self.session, self._undo, _OPERATIONS)
             self._operations = self._compilers.operations
             flags &= ~_NEEDING_OPENS

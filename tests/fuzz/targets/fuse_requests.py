@@ -22,7 +22,6 @@ def run(data: bytes) -> bool:
         fuse_wire.changed_names(header.opcode, body)
         crosses_branches(header.opcode, header.nodeid, body)
         if header.opcode == Opcode.INIT:
-            fuse_init.asks_for_tags(body)
             fuse_init.offered_extensions(body)
             fuse_init.agree(fuse_init.parse_init(body), _CHOICE)
         elif header.opcode == Opcode.BATCH_FORGET:

@@ -68,8 +68,6 @@ class Invalidator:
         self._changed: set[Inode] = set()
         self._open: dict[Slot, Inode] = {}  # their names may have left the kernel's cache
         self._displaced: set[int] = set()  # the nodes of which a process at home has removed or replaced a name
-        self.knows_stale_pages = True
-        """False if the proxy may be too old for that message."""
         self._invalidations = bytearray()
         self.order: InvalidationOrder | None = None
         self.dir_leases: DirLeaseTable | None = None
@@ -368,9 +366,6 @@ class Invalidator:
             if messages := refresh(node, drop_pages):
                 self._add_invalidations(messages)
                 self._dropped(node.id)
-            if drop_pages is stale_pages and not self.knows_stale_pages:
-                node.emptied_at = ()
-                self._mark_changed(node.id)
         if self._standing is not None:
             self._add_invalidations(self._standing.take())
 

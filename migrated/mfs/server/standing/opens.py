@@ -24,8 +24,6 @@ class StandingOpens:
 
     def __init__(self, leases: StandingLeases) -> None:
         self._leases = leases
-        self.may_lease = True
-        """False if the undo logs would not learn of the opens under a lease."""
 
     def keeps_pages(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Record an open of the file, and return whether the host's kernel may keep the pages that it has."""
@@ -38,8 +36,7 @@ class StandingOpens:
         Nor does a program that is 32-bit or on a noexec mount, since only the server can refuse to execute it.
         """
         return (
-            self.may_lease
-            and is_leasable(flags)
+            is_leasable(flags)
             and not is_likely_locked(status.st_size)
             and open_files < MAX_OPEN_FILES
             and file_system_of(fd).is_watched
