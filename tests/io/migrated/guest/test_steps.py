@@ -25,6 +25,7 @@ from migrated.guest.state import GuestState
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.clock import uptimes_ns
 from migrated.memory.receive import Memory
+from migrated.probe.same_files import list_files
 from migrated.relay.messages import Data
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
@@ -115,6 +116,8 @@ def program(tmp_path: Path, work: Path) -> Iterator[Guest]:
     """The test program, frozen, with its images in `work`."""
     with contextlib.closing(Guest(tmp_path)) as guest:
         guest.dump(work / "original")
+        for name, image in list_files({guest.pid: guest.pid}).items():
+            (work / "original" / name).write_bytes(image)
         yield guest
 
 
