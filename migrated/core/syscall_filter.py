@@ -61,7 +61,7 @@ _IDS_MAX: Final = 200
 _PASSED_IF_INJECTED: Final = (
     "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd semop semctl timer_create prctl arch_prctl exit "
     "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo "
-    "execve socketpair"
+    "execve socketpair setrlimit"
 )
 """The calls that PASS_MARK lets pass.  A guest can set the mark too, so none may reach beyond the jail's namespaces."""
 _PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction openat2"
