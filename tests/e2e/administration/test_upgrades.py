@@ -111,7 +111,8 @@ def test_a_job_that_cannot_be_restored_in_place_comes_home_as_a_local_guest(node
             meet(home, host)
             assert "can only come home" in refusal(home, process, 2)
             migrate(home, process, "home", "om")
-            assert (away(home), request(home, "guests")["guests"]) == ({}, [])
+            assert away(home) == {}
+            home.wait_for(lambda: not request(home, "guests")["guests"], "the exit of the guest shim")
             assert (ask(process, "check"), ask(process, "child-ends")) == ("ok", "4")
 
 
