@@ -65,12 +65,28 @@ def test_threads_move_and_return(pair: Pair, kinds: str) -> None:
 
 
 @on("unstable+13")
-@pytest.mark.parametrize("route", [(1, 2, 3, 2, 1), (2, 1, 3, 2)], ids=["33 bytes", "32 bytes"])
-def test_threads_move_on_between_kernels_with_unequal_rseq_areas(pair: Pair, route: tuple[int, ...]) -> None:
-    home, *others = (list(pair)[number - 1] for number in route)
-    job = home.start(THREADS)
+def test_a_large_rseq_area_moves_to_an_older_kernel_and_on(pair: Pair) -> None:
+    """It has one thread.  glibc gives further ones guard regions, which Linux 6.12 cannot take."""
+    home, old, new = pair
+    job = home.start(f"{WORKER} idle")
     job.goes_on()
-    travel(job, *others)
+    travel(job, old, new, old, home)
+    assert_exact_end(job)
+
+
+@on("unstable+13")
+@pytest.mark.parametrize("starts_away", [False, True], ids=["32 bytes", "33 bytes"])
+def test_the_threads_of_an_older_home_move_on_between_newer_kernels(pair: Pair, starts_away: bool) -> None:
+    """The kernel on which a program starts decides the size of its rseq areas."""
+    first, home, second = pair
+    job = home.start(f"bash -c 'until [ -e start ]; do :; done; exec {THREADS}'")
+    if starts_away:
+        job.migrate(first.number)
+    home.user("touch start")
+    job.goes_on()
+    home.user("rm start")
+    assert job.where() == (first if starts_away else home).number
+    travel(job, second, first, home, second, home)
     assert_exact_end(job)
 
 
@@ -124,11 +140,10 @@ def test_the_threads_of_a_checkpoint_restart_and_move(pair: Pair) -> None:
     home.user("rm threads.ckpt")
 
 
-@on("unstable", "unstable+13")
+@on("unstable")
 @pytest.mark.last
 def test_a_placed_program_forks_and_returns_with_its_threads(pair: Pair) -> None:
-    """On `unstable+13`, the host gives it a larger rseq area than its home would."""
-    host, home, *_ = pair
+    home, host = pair
     home.configure(balancing={"place_at_exec": "all"})
 
     def placed() -> Job | None:
