@@ -71,7 +71,7 @@ class _Sent:
     def note_move(self, tracked: TrackedProcess, serving_s: float | None) -> None:
         """It has run at home first."""
         self.is_placed = False
-        self.demand = min(1.0, tracked.demand)  # hosts of earlier releases report the run delay of one thread
+        self.demand = min(1.0, tracked.demand)
         if (sample := tracked.sample) is not None:
             self.program, self.group, self.rss_bytes = sample.program, sample.group, sample.rss_bytes
         # On its host the counters of a process start at zero.

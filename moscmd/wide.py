@@ -22,7 +22,6 @@ from moscmd.mpi_ranks import oversubscribing_variables
 from moscmd.no_io_uring import add_to_preloads, install_library
 from moscmd.placement_watch import warn
 from omprotocol.control import request
-from omprotocol.errors import MosixError
 from omprotocol.installed_compilers import compilers_on
 from omprotocol.job_mark import WIDE_VARIABLE as WIDE_VARIABLE
 
@@ -51,11 +50,7 @@ def widen(command: Sequence[str] = ()) -> None:
 
 def _announce_compilers() -> None:
     """The daemon knows only the system's compilers until it has seen others run."""
-    try:
-        request("placement.expect", {"programs": compilers_on(os.environ.get("PATH", os.defpath))}, timeout_s=QUERY_S)
-    except MosixError as error:
-        if error.code != "unknown-verb":  # a daemon of an earlier release learns them a little later
-            raise
+    request("placement.expect", {"programs": compilers_on(os.environ.get("PATH", os.defpath))}, timeout_s=QUERY_S)
 
 
 def _avoid_io_uring(command: Sequence[str]) -> None:

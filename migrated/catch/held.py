@@ -28,7 +28,6 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
 from migrated.linux.procfs import pending_for_process
-from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.status import ProcessVanished, read_profile
 from migrated.ptrace.sandboxes import is_process_confined, origin_of
 from omprotocol.reason import Reason
@@ -81,10 +80,6 @@ class HeldProcess:
             check_processor_use(start.arguments)
         self._blocked, self._ignored = start.blocked_signals, start.ignored_signals
         return start
-
-    def take_descriptor(self, fd: int) -> int:
-        """A duplicate of one of its descriptors, which the caller closes.  Raises OSError."""
-        return pidfd_getfd(self.pidfd, fd)
 
     async def commit(self, on_signal: Callable[[bytes], None], on_killed: Callable[[], None]) -> None:
         """Make sure that the program does not run at home.  Call it after `describe`.  Raises StaysHome.

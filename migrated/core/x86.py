@@ -94,7 +94,6 @@ class Call(IntEnum):
     RT_SIGACTION = 13
     RT_SIGPROCMASK = 14
     IOCTL = 16
-    PIPE2 = 293
     MREMAP = 25
     MADVISE = 28
     SHMGET = 29

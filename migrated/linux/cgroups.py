@@ -45,11 +45,6 @@ def groups_of(pid: int | str = "self") -> list[Group]:
     return sorted(found, key=lambda group: -group.version)
 
 
-def own_groups(*controllers: str) -> list[tuple[int, str]]:
-    """(version, directory) of the caller's group in each hierarchy that may have `controllers`, version 2 first."""
-    return [(one.version, one.path) for one in groups_of() if one.version == 2 or {*controllers} & {*one.controllers}]
-
-
 def with_controller(groups: list[Group], controller: str) -> Group | None:
     """The one of `groups` whose hierarchy can have this controller."""
     bound = [group for group in groups if controller in group.controllers]

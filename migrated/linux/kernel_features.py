@@ -80,8 +80,6 @@ class Feature(enum.Enum):
 
     Without it, a live move uses SOFT_DIRTY and has one round only.
     """
-    USERFAULTFD = "userfaultfd"
-    """CONFIG_USERFAULTFD: a process can run before it has all its pages."""
     SOFT_DIRTY = "soft-dirty"
     """CONFIG_MEM_SOFT_DIRTY: the older way to track them.  Without either, all memory is copied during the freeze."""
     DROPPABLE_MAPPINGS = "droppable-mappings"
@@ -266,7 +264,6 @@ _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.DROPPABLE_MAPPINGS: _droppable_mappings,
     Feature.PAGEMAP_SCAN: _pagemap_scan,
     Feature.WRITE_TRACKING: lambda: _pagemap_scan() and _userfaultfd(userfaultfd.WRITE_PROTECT_ASYNC),
-    Feature.USERFAULTFD: functools.partial(_userfaultfd, userfaultfd.EVENTS),
     Feature.OPEN_PERMISSION: _open_permission,
     Feature.SOFT_DIRTY: _soft_dirty,
     Feature.GUARD_REGION_SCAN: functools.partial(_pagemap_scan, PAGE_IS_GUARD),

@@ -37,7 +37,7 @@ POLLS: Final = numbers_of("poll select epoll_wait pselect6 ppoll epoll_pwait epo
 SEMAPHORE_PID: Final = syscall_table.SEMAPHORE_PID
 SENDMSG, SENDMMSG = 46, 307
 MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
-ARCH_PRCTL, MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 158, 240, 241, 322, 425
+ARCH_PRCTL, EXECVEAT = 158, 322
 FILTERS_OF_A_JAIL: Final = 1
 """The number of seccomp filters of a guest that has installed none itself."""
 NOTIFY: Final = syscall_filter.NOTIFY

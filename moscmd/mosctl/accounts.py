@@ -48,7 +48,7 @@ def settle(*, accepts: bool, as_json: bool) -> Accounts:
         state = "accepted" if one["is_accepted"] else ": ".join(filter(None, ("not accepted", one["obstacle"])))
         say(printable(f"uid {one['uid']} is {one['name']} here and {one['other']} on node {one['node']} ({state})."))
     for node in found["unasked"]:
-        say(f"Node {node} has not named its accounts: it is silent, or of an earlier release. Ask 'mosctl doctor'.")
+        say(f"Node {node} has not named its accounts: it is silent. Ask 'mosctl doctor'.")
     if not (wanted := [_key(one) for one in refused(found) if not one["obstacle"]]):
         return found
     say(_PERMITS)

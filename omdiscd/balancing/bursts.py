@@ -26,10 +26,6 @@ class Bursts:
         self._running, self._last_pid = self._read()
         return max(0, min(self._running - running, abs(self._last_pid - last_pid)))
 
-    def has_begun(self) -> bool:
-        """Whether a burst has started since the last call. Raises OSError."""
-        return self.started() >= BURST
-
     def _read(self) -> tuple[int, int]:
         *_, tasks, last_pid = os.pread(self._fd, 128, 0).split()
         return int(tasks.partition(b"/")[0]), int(last_pid)

@@ -165,7 +165,7 @@ def _permitted(
         raise MosixError("permission", why)
     assessment = assess(checkpoint, leaves_missing=if_missing == "leave")
     if is_forced and assessment.questions and not (if_missing or assessment.doubts or assessment.temporary.is_rebooted):
-        # --force can mean nothing else here, and scripts for earlier releases rely on it.
+        # --force can mean nothing else here.
         if_missing, assessment = "leave", assess(checkpoint, leaves_missing=True)
     if assessment.obstacles:
         raise MosixError("not-restarted", few(assessment.obstacles))

@@ -93,7 +93,7 @@ class CapturedTree:
         """Write all that only root can read, or without `pages` only the description.  Blocks."""
         out.add(frames.FATE, JobFate.RAN_ON.value)
         out.add(frames.JOB, encode(self.job))
-        if self._channels != JobChannels():  # earlier releases can read a file without this frame
+        if self._channels != JobChannels():
             out.add(frames.CHANNELS, encode(self._channels))
         if pages is not None:
             pages.send_rest(out)

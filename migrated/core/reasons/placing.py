@@ -18,7 +18,6 @@ class NotPlaced(Catalog):
     # The process.
     START_PRIVILEGED = "it has privileges: set-user-ID, set-group-ID or capabilities"
     START_CONFINED = "it is confined by {what}"
-    START_32_BIT = "it is a 32-bit program"
     START_TRACED = "it is traced", "Run it without the debugger or tracer."
     START_SUPERVISED = "openMosix was supervising it for a move, a return or a save", NOT_NEEDED
     START_THREADS = "it had several threads when it started its program"

@@ -29,7 +29,6 @@ class WhyNotBack(Catalog):
     OTHER_PROGRAM = "it has begun {path} while away"
     OTHER_FILE = "{path} is another file at home"
     MISSING_FILE = "{path} is not to be had at home ({error})"
-    OTHER_KERNEL = "the other node's kernel differs"
     NEW_SHARED_MEMORY = "it has mapped a shared memory object while away"
     NEW_MAPPING = "it mapped {path} while away"
     NEWLY_SHARED = "its processes have begun to share memory while away"

@@ -302,7 +302,7 @@ def _receive_rest(reader: Any, beginning: bytes) -> bytes:
 
 
 def _ask(operation: int, lock: Any, request: _Request, buffer: bytearray | mmap.mmap) -> None:
-    """At home, and on a host of an earlier release, the call fails and leaves the outcome UNSERVED."""
+    """At home, the call fails and leaves the outcome UNSERVED."""
     request.buffer = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
     addresses = lock._semlock.handle, ctypes.addressof(request), _repeats.offer()
     _system_call(_GETSID, SEMAPHORE_PID, operation, *addresses)

@@ -31,7 +31,7 @@ from omdiscd.balancing import facts as facts_module
 from omdiscd.balancing import programs as programs_module
 from omdiscd.balancing import surveys as surveys_module
 from omdiscd.balancing.away import MAX_ASKED, AwayWatch
-from omdiscd.balancing.bursts import Bursts
+from omdiscd.balancing.bursts import BURST, Bursts
 from omdiscd.balancing.delivery import CpuDelivery
 from omdiscd.balancing.facts import REFUSED_FOR_S, ProcessFactsOfHere
 from omdiscd.balancing.sampling.channels import ChannelWatch
@@ -139,7 +139,7 @@ def test_a_burst_is_new_processes_that_want_to_run(tmp_path: Path) -> None:
         bursts = Bursts(file.fileno())
         for running, last_pid, is_burst in ((1, 300, False), (9, 300, False), (15, 306, True), (15, 306, False)):
             told.write_text(f"0.1 0.1 0.1 {running}/90 {last_pid}\n")
-            assert bursts.has_begun() == is_burst
+            assert (bursts.started() >= BURST) == is_burst
 
 
 class Migration:

@@ -40,7 +40,7 @@ from migrated.jail.standing.syscalls import childless_entry_for, placed_entry_fo
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux import guest_cgroup
 from migrated.linux.cgroup_limits import JobLimits
-from migrated.linux.cgroups import find_groups, own_groups
+from migrated.linux.cgroups import find_groups, groups_of
 from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
 from migrated.linux.syscalls import user_siginfo
@@ -374,7 +374,7 @@ def test_no_precaution_lets_a_job_create_a_namespace(flags: int) -> None:
 
 @pytest.mark.parametrize("freezer", ["preferred", "version 1"])
 def test_the_jobs_share_their_limits_and_leave_nothing_behind(freezer: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    old_freezers = [path for version, path in own_groups("freezer") if version == 1]
+    old_freezers = [one.path for one in groups_of() if one.version == 1 and "freezer" in one.controllers]
     if freezer == "version 1" and old_freezers:
         monkeypatch.setattr(guest_cgroup, "_parents", lambda: old_freezers)
     standing = Standing()
