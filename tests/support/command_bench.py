@@ -21,6 +21,7 @@ from omdiscd.admin.verbs import AdminVerbs
 from omdiscd.control.registry import Registry
 from omdiscd.control.server import ControlServer
 from omdiscd.io.peer_server import PeerRegistry
+from omprotocol.errors import MosixError
 from tests.support.fake_cluster import FakeCluster, FakeMigration
 
 WAIT_S = 60
@@ -44,10 +45,23 @@ class CommandBench:
     cluster: FakeCluster
     migration: FakeMigration = field(default_factory=FakeMigration)
     registry: Registry = field(default_factory=Registry)
+    problems: dict[str, list[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.service = AdminService(self.state_dir, self.cluster, self.migration, speed=9967)
         AdminVerbs(self.service).register(self.registry, PeerRegistry())
+        self.registry.add("node.problems", self._problems, "anyone")
+        self.registry.add("node.find", self._find, "anyone")
+        self.registry.add("placement.expect", self._expect, "anyone")
+
+    async def _problems(self, _caller, _args):
+        return {"node": 1, "problems": self.problems}
+
+    async def _find(self, _caller, args):
+        raise MosixError("no-such-node", f"No node is called {args['name']}.")
+
+    async def _expect(self, _caller, _args):
+        return {}
 
     async def say(self, main: Callable[[Sequence[str]], int], *words: str) -> Outcome:
         """Run a command's main with these arguments."""

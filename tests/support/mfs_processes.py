@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import ssl
 import sys
 import traceback
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from migrated.linux.resumable_stream import Stream
+from migrated.linux.resumable_stream import ResumableStream, Stream
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
@@ -58,6 +59,7 @@ def fork_server(
     lookups: LookupJournal | None = None,
     fence: FileFence | None = None,
     old_events: InotifyBacklog | None = None,
+    reconnect: Callable[[], ssl.SSLSocket] | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
@@ -68,7 +70,7 @@ def fork_server(
     def work() -> int:
         digests = None if run_dir is None else DigestTable(run_dir)
         serve(
-            stream,
+            stream if reconnect is None else ResumableStream(stream, reconnect, leads=True),
             view,
             options,
             locks=locks,

@@ -53,6 +53,7 @@ class FakeControl:
             "admin.set": lambda _args: {"already": False},
             "process.list": lambda _args: {"processes": []},
             "away": lambda _args: {"away": []},
+            "node.details": lambda _args: {"nodes": [], "events": []},
             "moves": lambda _args: {"nodes": {}},
             "node.ask": lambda _args: {"rows": [], "total": 0, "all": 0, "away": 0, "users": []},
             "migrate": lambda args: {"pid": args["pid"], "from": 1, "to": args["to"], "frozen_ms": 3.0},

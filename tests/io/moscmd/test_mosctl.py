@@ -195,10 +195,7 @@ async def test_emptying_a_node(bench: CommandBench) -> None:
 
 
 async def test_status_says_why_no_guests_are_taken(bench: CommandBench) -> None:
-    async def problems(_caller: object, _args: object) -> dict[str, object]:
-        return {"node": 1, "problems": {"2": ["/dev/fuse is missing"]}}
-
-    bench.registry.add("node.problems", problems, "anyone")
+    bench.problems["2"] = ["/dev/fuse is missing"]
     bench.service.nodes.lending = SimpleNamespace(is_on=True, is_owner_active=True)
     said = await bench.say(mosctl.main, "status", "2")
     assert said.out == "up,lstay, but cannot take guests: /dev/fuse is missing.\n"

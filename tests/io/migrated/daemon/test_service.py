@@ -13,7 +13,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from migrated.core.commit_states import State
-from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.daemon import home_shims
 from migrated.daemon.service import MigrationService
@@ -34,16 +33,14 @@ def _service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: dict[str, 
     return MigrationService(node, lambda _: None)
 
 
-async def test_the_protocol_of_an_adopted_shim_is_forgotten_with_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_adopted_shim_is_forgotten_at_its_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     status = {"state": State.AWAY.value, "node": 2, "uid": 0, "moves": 1, "members": {}, "shim_pid": 9}
-    service = _service(tmp_path, monkeypatch, status | {"protocol": PROTOCOL + 1})
+    service = _service(tmp_path, monkeypatch, status)
     on_exit: list[Callable[[], None]] = []
     monkeypatch.setattr(service.shims, "watch", lambda _, ended: on_exit.append(ended))
 
     assert await service._homes._adopt(PID, 1)
-    assert "can only come home" in service._shim_obstacle(PID)
+    assert [one.pid for one in service.away()] == [PID]
     on_exit.pop()()
     assert (service.away(), service._homes._shim_of) == ([], {})
 

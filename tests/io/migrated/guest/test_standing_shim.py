@@ -26,7 +26,6 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.reasons.placing import NotPlaced
 from migrated.linux.clock import uptimes_ns
 from migrated.linux.credentials import Credentials, account_name
-from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.registry import table  # noqa: F401 - defines the messages of all kinds
@@ -164,9 +163,10 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
     ports, records = json.loads(await shim.stdout.readline()), tmp_path / STANDING / hello.migration_id
     with dial(ADDRESS, ports["files"], IDENTITY, 1, hello) as stream:
         server = fork_server(
-            ResumableStream(stream, partial(dial, ADDRESS, ports["files"], IDENTITY, 1, hello), leads=True),
+            stream,
             Export(credentials=Credentials(OWNER.uid, OWNER.gid, OWNER.groups)),
             ServerConfig(ServerMode.BODY),
+            reconnect=partial(dial, ADDRESS, ports["files"], IDENTITY, 1, hello),
         )
     link = await connect(ADDRESS, ports["control"], IDENTITY, 1, hello, None)
     with tempfile.TemporaryDirectory() as directory, open(records / GATE, "wb") as gate:

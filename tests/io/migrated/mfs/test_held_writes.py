@@ -23,7 +23,8 @@ def with_held_line(tmp_path: Path, work: Callable[[UndoControl], None]) -> None:
     def prepared() -> None:
         sh(": > log; : > data; : > lock", HOME)
         with logged(options=ServerConfig(ServerMode.BODY)) as (_, undo):
-            sh("echo job >> log; cat log > /dev/null")
+            sh("echo job >> log")
+            eventually(lambda: LOG.read_text() == "job\n", "the job's line")  # a read away would make it an input
             sh("echo other >> log", HOME)
             asyncio.run(undo.mark())
             undo.holds.allowed_at[SOLE_JOB] = now()

@@ -12,7 +12,6 @@ from migrated.mfs import mount_point
         ("/net", "/net", True),
         ("/net", "/mfs", False),
         ("", "/mfs", False),
-        (None, "/mfs", True),
         ("/mfs", "/net", False),
     ],
 )

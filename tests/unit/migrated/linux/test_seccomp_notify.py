@@ -25,7 +25,7 @@ from migrated.core.syscall_rules import (
     is_intercepted,
     verdicts,
 )
-from migrated.core.syscall_table import RECALL, TABLE, entry_for
+from migrated.core.syscall_table import RECALL, TABLE, entry_for, numbers_of
 from migrated.core.x86 import Call
 from migrated.jail.standing.syscalls import childless_entry_for
 from migrated.linux.seccomp_notify import (
@@ -146,9 +146,9 @@ def passed_with(mark, address=0):
 def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     rules = {call: childless_entry_for(call)[1] for call in Call}
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
-    not_into_guests = {Call.CLONE, Call.CLONE3, Call.VFORK, Call.EXECVEAT, Call.PIPE2, Call.SCHED_SETSCHEDULER}
+    not_into_guests = {Call.CLONE, Call.CLONE3, Call.VFORK, Call.EXECVEAT, Call.SCHED_SETSCHEDULER}
     not_into_guests |= {call for call in intercepted if call.name.startswith(("SHM", "MSG", "SEMGET"))}
-    of_the_spawner = {STAT, SENDMSG, EXECVE}
+    of_the_spawner = {STAT, SENDMSG, EXECVE, *numbers_of("setrlimit")}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
     assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner
     assert passed_with(PASS_MARK ^ 1) == passed_with(PASS_MARK ^ 1 << 40) == set()

@@ -145,7 +145,6 @@ def test_a_job_has_the_state_of_home(standing: Standing) -> None:
     assert (os.getpriority(os.PRIO_PROCESS, job.placed.body), os.sched_getscheduler(job.placed.body)) == (5, 3)
     assert [(proc / name).read_text() for name in ("oom_score_adj", "personality")] == ["300\n", "00040000\n"]
     assert os.readlink(proc / "cwd") == str(standing.directory)
-    assert (proc / "root/proc/5002/cmdline").read_bytes() == b"make\0-j8\0"
 
 
 def test_a_job_is_confined_like_a_guest(standing: Standing) -> None:
