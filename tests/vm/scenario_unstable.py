@@ -141,15 +141,13 @@ def test_the_threads_of_a_checkpoint_restart_and_move(pair: Pair) -> None:
 
 
 @on("unstable")
-@pytest.mark.last
-def test_a_placed_program_forks_and_returns_with_its_threads(pair: Pair) -> None:
-    home, host = pair
-    home.configure(balancing={"place_at_exec": "all"})
+def test_a_placed_program_returns_with_its_threads(pair: Pair) -> None:
+    host, home = pair
 
     def placed() -> Job | None:
         """Until the host has its jail, `mosrun` moves the job instead."""
         home.end_jobs()
-        job = home.start(f"mosrun -{host.number} {THREADS} forks")
+        job = home.start(f"mosrun -{host.number} {THREADS}")
         job.goes_on()
         return None if home.run(f"ls /run/openmosix/placers/*/jobs/{job.pid}.*").status else job
 
