@@ -19,7 +19,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.status import read_facts
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.termios import peer_of, push_input, read_state, write_modes, write_size
+from migrated.relay.termios import peer_of, read_state, write_modes, write_size
 from migrated.resources.tty.messages import InternalTerminal, TerminalContents, UnreadBytes
 from migrated.resources.tty.unread_bytes import put_unread, take_unread
 
@@ -85,8 +85,6 @@ def fill_internal_terminals(pid: int, terminals: Mapping[str, InternalTerminal])
             take_unread(master, slave)  # the body has had a copy
             write_modes(slave, own.state)
             put_unread(master, slave, own.unread)
-            if own.unread is None:
-                push_input(slave, own.input)
 
 
 def pair_internal_terminals(at_home: Iterable[Descriptor], body: list[OpenFile], own: Iterable[str]) -> dict[str, int]:
