@@ -58,7 +58,7 @@ def home(pair: Cluster) -> Node:
 
 
 def stored_programs(home: Node) -> list[str]:
-    return [path for path, _ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]]
+    return [path for path, *_ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]]
 
 
 def placed_by(home: Node, *wrapper: str, user: str | None = "om") -> int:

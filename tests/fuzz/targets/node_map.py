@@ -9,7 +9,7 @@ from omprotocol.text_files import read_stream
 
 _HOSTS = {"alpha": "10.0.1.1"}
 _TEXT = "# the cluster\n1 10.0.0.1 5\n6 alpha 1\n6 10.0.2.1 alias\n"
-SEEDS = [_TEXT.encode(), _TEXT.encode("utf-16")]
+SEEDS = [_TEXT.encode(), _TEXT.encode("utf-8-sig")]
 
 
 def run(data: bytes) -> bool:
