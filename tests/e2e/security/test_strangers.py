@@ -6,6 +6,7 @@ import os
 import shlex
 import sys
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
@@ -32,6 +33,9 @@ def nodes(everywhere: Cluster) -> Iterator[list[Node]]:
     """On each, om has the FILES."""
     for node in everywhere.nodes.values():
         node.run(["sh", "-ec", FILES], user="om")
+    for node in everywhere.nodes.values():  # /mfs may still have cached the directories of the previous test
+        read = partial(says, node, "cat /mfs/[123]/tmp/oms/*/public")
+        node.wait_for(lambda read=read: read().split() == ["closed/public", "groups/public"] * 3, "the new files")
     yield list(everywhere.nodes.values())
     for node in everywhere.nodes.values():
         node.run(["sh", "-c", "rm -rf /tmp/oms /tmp/scratch-of-*"])
