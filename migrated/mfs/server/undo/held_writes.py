@@ -105,13 +105,17 @@ class HeldWrites:
         return having if opcode in _SHOWING_CONTENTS and not is_write_only else []
 
     def _close_shows(self, opcode: int, body: memoryview, *, is_held: bool) -> bool:
-        """Whether it may release a lock, or tell a watcher that a file is complete.  A held file stays open here."""
+        """Whether it may release a lock, or tell a watcher that a file is complete.  A held file stays open here.
+
+        A body that dies with its shim closes all its files.  That must not release what its recovery has to drop.
+        """
         files, locks = self._session.files, self._session.locks
         if (file := files.get(int.from_bytes(body[:8], "little"))) is None:
             return False
         if opcode == Opcode.RELEASE:
             is_written = fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
-            if file.is_restored or file.is_inherited or (is_written and not is_held):
+            deputy_follows = file.is_restored and file.node.key not in self._session.common
+            if file.is_inherited or (is_written and (deputy_follows or not is_held)):
                 return True
         alike = (one for one in files.values() if one.node.key == file.node.key)
         return locks is not None and (locks.is_held_by_deputy(file.node.key) or any(map(locks.descriptors_of, alike)))
