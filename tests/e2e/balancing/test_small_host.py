@@ -15,7 +15,7 @@ from omprotocol.errors import MosixError
 from tests.support.clusters import ask, configure, memory_limit, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.fault_lab import PYTHON
 from tests.support.placed_lab import PATIENT
-from tests.support.recovery_lab import outlook
+from tests.support.recovery_lab import guest_shims, outlook
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 HOST_BYTES, JOB_BYTES = 700 << 20, 900 << 20
@@ -52,6 +52,12 @@ def nodes(run_label: str) -> Iterator[tuple[Node, Node]]:
         wait_for_map(cluster)
         stay(home, host)
         yield home, host
+
+
+@pytest.fixture(autouse=True)
+def empty_host(nodes) -> None:
+    """A job can end at home before its former host has freed its memory."""
+    nodes[1].wait_for(lambda: not guest_shims(nodes[1]), "the end of the last test's guest")
 
 
 @pytest.fixture
