@@ -12,8 +12,10 @@ from omlab.node import Node
 from omlab.process import PIPE
 from tests.support.clusters import ask
 
-NICE = 16
-"""The field of /proc/PID/stat, counted from the state."""
+USER_TICKS, SYSTEM_TICKS, NICE = 11, 12, 16
+"""Fields of /proc/PID/stat, counted from the state."""
+SURVEY_TICKS = 30
+"""A client may ask for something small first.  Only the reader of the survey works for this long."""
 LARGE_TREE = """
 import os
 parent_ended, parent_lives = os.pipe()
@@ -45,13 +47,15 @@ def large_tree(cluster: Cluster) -> Iterator[int]:
         yield tree.pid
 
 
-def ordinary_readers(node: Node) -> list[int]:
-    """The readers at nice 0."""
+def ordinary_readers(node: Node, least_ticks: int = 0) -> list[int]:
+    """The readers at nice 0 that have used at least this much CPU time."""
     found = []
     for pid in node.processes():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
-            name, _, fields = node.path_of(f"/proc/{pid}/stat").read_text().rpartition(")")
-            if name.endswith("(om-reader") and fields.split()[NICE] == "0":
+            name, _, rest = node.path_of(f"/proc/{pid}/stat").read_text().rpartition(")")
+            fields = rest.split()
+            ticks = int(fields[USER_TICKS]) + int(fields[SYSTEM_TICKS])
+            if name.endswith("(om-reader") and fields[NICE] == "0" and ticks >= least_ticks:
                 found.append(pid)
     return found
 
@@ -61,7 +65,7 @@ def test_a_survey_ends_with_its_client(cluster: Cluster, large_tree: int, client
     home, (number, words) = cluster.nodes[1], CLIENTS[client]
     argv = [word.replace("PID", str(large_tree)) for word in words]
     with cluster.nodes[number].popen(argv, user="om", stdout=PIPE) as asking:
-        (reader,) = home.wait_for(lambda: ordinary_readers(home), "a reader at nice 0")
+        (reader,) = home.wait_for(lambda: ordinary_readers(home, SURVEY_TICKS), "a reader at nice 0")
         home.run(["sh", "-c", f"kill -STOP {reader}"])  # now it ends only if it is killed
         assert ask(home, "cantmove", pid=1)["reasons"] == ["system"]
         assert reader in ordinary_readers(home)
