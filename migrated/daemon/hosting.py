@@ -51,8 +51,6 @@ class Hosting:
         self._veto = veto
         self._ports = ports
         self._next_pruning_s = 0.0
-        self.on_guest_end: Callable[[int, int], None] = lambda _home, _pid: None
-        """Called with the home and the PID there of an accepted guest, when its shim has ended."""
         self._background: asyncio.TaskGroup | None = None
 
     async def run(self) -> None:
@@ -107,12 +105,7 @@ class Hosting:
             raise MosixError("bad-request", "The offer is not one.", 255)
         directory = paths.run_dir / "guests" / spec.migration_id
         await fault_point(paths.run_dir, "guest-offered")
-
-        def ended() -> None:
-            self.on_guest_end(home, spec.pid)
-            self._guest_ended(directory)
-
-        line = await self._shims.start("guest", msgspec.json.encode(spec), ended)
+        line = await self._shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         if self._background is not None:
             self._background.create_task(_end_if_stopped(directory), name=f"arrival of {directory.name}")
         ports: dict[str, Any] = json.loads(line)

@@ -102,10 +102,6 @@ class MigrationService:
         """Return the guests that run on this node."""
         return sorted([*self._hosting.guests(), *self._jails.guests()], key=lambda guest: (guest.home, guest.pid))
 
-    def on_guest_end(self, listener: Callable[[int, int], None]) -> None:
-        """Set what is called with the home and the PID there of each moved guest that has ended or left."""
-        self._hosting.on_guest_end = listener
-
     def moves(self, pid: int) -> int:
         """Return how often this process has moved since it started."""
         return self._homes.moves(pid) + (self._placers.entry(pid) is not None)

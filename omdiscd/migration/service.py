@@ -161,7 +161,6 @@ class Migration:
     def reserve_memory_with(self, memory: MemoryReserver) -> None:
         """Set the account in which arriving jobs must find room."""
         self._memory = memory
-        self.service.on_guest_end(memory.arrived)  # it may leave before the balancer has seen it
 
     def on_moved(self, listener: Moved) -> None:
         """Call `listener` with the PID and the home shim's report after each successful move of a local process."""
