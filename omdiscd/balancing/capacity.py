@@ -27,8 +27,12 @@ class Capacity:
     def look(self, now_s: float) -> None:
         """Reread the limits if the cached values have expired."""
         if now_s - self._read_at_s >= BELIEVED_S:
-            self._read_at_s, self._processors, self._limits = now_s, processors(), memory_limits()
-            self._guest_limits = limits_of(guests_group(groups_above()))
+            self._read_at_s, self._processors = now_s, processors()
+            self.read_memory_limits()
+
+    def read_memory_limits(self) -> None:
+        """Reread these at once."""
+        self._limits, self._guest_limits = memory_limits(), limits_of(guests_group(groups_above()))
 
     @property
     def processors(self) -> float:

@@ -119,7 +119,7 @@ class Reservations:
 
     def _measure(self) -> None:
         account, now = self._core.memory, time.monotonic()
-        self._capacity.look(now)
+        self._capacity.read_memory_limits()
         account.total, account.used = self._capacity.memory()
         account.spare_for_guests = self._capacity.spare_for_guests()
         account.expire(now)
