@@ -78,9 +78,8 @@ class History:
 
     def __init__(self) -> None:
         self._programs: BoundedDict[str, _Program] = BoundedDict(MAX_PROGRAMS)
-        self._commands: BoundedDict[tuple[str, int], PastRun] = BoundedDict(
-            MAX_COMMANDS
-        )  # the last run, by `ProcessSample.arguments`
+        self._commands: BoundedDict[tuple[str, int], PastRun] = BoundedDict(MAX_COMMANDS)
+        """The latest run of each command, by its program and `ProcessSample.arguments`."""
 
     def add(self, program: str, run: PastRun, estimated_loss: float | None, arguments: int = 0) -> None:
         """Record a run, with the loss away that its system calls suggest. That counts only for a whole run."""

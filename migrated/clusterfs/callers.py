@@ -30,7 +30,7 @@ class Callers:
         self._names: dict[int, tuple[float, str]] = {}
 
     def known(self, header: Header) -> Requester | None:
-        """Who has made the request; None if that takes `look_up`.  Raises OSError."""
+        """The user behind the request; None if `look_up` must first find the name.  Raises OSError."""
         if (jail := users_of_jail(self._run_dir, header.pid)) is not None:
             return Requester(header.uid, jail.home, jail.names.get(header.uid, ""))
         until_s, name = self._names.get(header.uid, (0.0, ""))

@@ -119,7 +119,7 @@ def test_the_job_goes_on_once(jobs: dict[str, StalledJob], name: str) -> None:
     assert program.answers(within_s=STALL_S)
     program.goes_on()
     assert (program.node() or 1) == stall.ends_on
-    if stall.node == stall.source != 1:  # what has served a running guest is left to whoever has stopped it
+    if stall.node == stall.source != 1:  # the stopped process served a running guest, so the test must continue it
         release()
         program.goes_on()
     if stall.step == "home-pages":  # the dump has left nothing in it
