@@ -122,6 +122,8 @@ class Link(MessageLink):
             if self._recover is None:
                 self.close()
                 raise LinkLost(str(error) or f"it took nothing for {SEND_TIMEOUT_S:g} s") from None
+        if self._unacknowledged_bytes > _FULL_BYTES:
+            await asyncio.sleep(0)  # with a fast peer nothing else waits, so no acknowledgement would be read
         await self._until(lambda: self.is_connected or not self.is_full)
 
     def post(self, message: Message, *, overtakes: bool = False) -> None:

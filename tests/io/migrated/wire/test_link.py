@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 import ssl
+import tracemalloc
 from collections.abc import AsyncIterator
 
 import pytest
@@ -82,6 +84,26 @@ async def test_a_peer_that_does_not_receive_holds_the_sender_back(links: Pair) -
     assert sent < 30
     assert [await far.receive() for _ in range(100)] == [Pages(number, bytes(100_000)) for number in range(100)]
     await sending
+
+
+async def test_a_sender_that_never_has_to_wait_still_forgets_what_is_acknowledged(links: Pair) -> None:
+    """The peer reads between two messages, as one on another processor can.  The kernel then takes each at once."""
+    near, far = links
+    acknowledgements = asyncio.create_task(near.receive())
+    await turns()
+    tracemalloc.start()
+    try:
+        for number in range(1000):
+            await near.send(Pages(number, bytes(30_000)))
+            with contextlib.suppress(BlockingIOError), far._connection.socket.dup() as end:
+                far._connection.buffer_updated(end.recv_into(far._connection.get_buffer(-1)))
+            far._consume(far._connection, lambda _: True)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        acknowledgements.cancel()
+    assert far.received == 1000
+    assert peak_bytes < 4 << 20
 
 
 async def test_handling_stops_at_a_message_for_the_caller_and_at_an_error(links: Pair) -> None:
