@@ -49,6 +49,11 @@ def _write_own_file(own: Path, line: bytes) -> None:
     _kept_open(own / "rows", "wb").write(line)
 
 
+def _write_common_log(_: Path, line: bytes) -> None:
+    """Without a lock, so that home holds the line until the next recovery point."""
+    _kept_open(_TABLE, "ab").write(line)
+
+
 def _appending(locked: Callable[[BinaryIO], contextlib.AbstractContextManager[None]]) -> Task:
     """The table is not open for appending, so only the lock keeps the rows apart."""
 
@@ -164,6 +169,7 @@ def _inserting(journal_mode: str) -> Task:
 
 TASKS = {
     "own-file": Task(_write_own_file),
+    "common-log": Task(_write_common_log, functools.partial(lines_of, _TABLE), Path(_TABLE).touch),
     "lockf": _appending(functools.partial(_kernel_lock, fcntl.lockf)),
     "flock": _appending(functools.partial(_kernel_lock, fcntl.flock)),
     "ofd-lock": _appending(functools.partial(_kernel_lock, _ofd_lock)),
