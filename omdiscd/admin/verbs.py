@@ -13,7 +13,7 @@ from typing import Any
 from omdiscd.admin.interfaces import MoveTarget, Progress
 from omdiscd.admin.nodes import FACTS_VERB, not_configured
 from omdiscd.admin.service import AdminService
-from omdiscd.control.registry import Caller, Registry
+from omdiscd.control.registry import Caller, Registry, no_progress
 from omdiscd.core.admin import to_plain
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
@@ -193,11 +193,7 @@ class AdminVerbs:
             raise MosixError(
                 "bad-request", "That node does not know this request: upgrade openMosix there.", EXIT_USAGE
             )
-        return await action(inner, _no_progress)
-
-
-async def _no_progress(_body: dict[str, Any]) -> None:
-    return None
+        return await action(inner, no_progress)
 
 
 def _pids(args: dict[str, Any], name: str) -> set[int] | None:

@@ -17,6 +17,7 @@ from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
+from omdiscd.control.registry import no_progress
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.service import HOMEWARD_S
@@ -108,8 +109,4 @@ class GuestWorkers:
         if objection:
             raise MosixError("unwanted", f"Process {away.pid} stays on node {peer.node}: {objection}.", 255)
         hints = msgspec.structs.replace(self._advice.hints(away.pid), with_children=True)
-        return dict(await self._migration.move(away.pid, "home", _no_progress, hints))
-
-
-async def _no_progress(_body: dict[str, Any]) -> None:
-    return None
+        return dict(await self._migration.move(away.pid, "home", no_progress, hints))

@@ -39,6 +39,7 @@ from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.link_probe import probe_link
 from omdiscd.balancing.sampling.shim_time import ShimTime
 from omdiscd.cluster.node import ThisNode
+from omdiscd.control.registry import no_progress
 from omdiscd.migration.recalls import RecallOrder
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
@@ -198,7 +199,7 @@ class Orders:
                 # Noted first, so that the balancer does not send it away again as soon as it is back.
                 start_ticks = read_facts(pid).start_ticks
                 self._migration.recalls.note(pid, start_ticks, command.why, time.monotonic(), command.program)
-                await self._migration.move(pid, "home", _no_progress, NO_HINTS)
+                await self._migration.move(pid, "home", no_progress, NO_HINTS)
                 self._migration.recalls.on_recall(pid, RecallOrder(command.why, pid))
         except (MosixError, OSError) as error:
             reason = str(error) or type(error).__name__
@@ -218,7 +219,3 @@ class Orders:
                 del self._holds[pid]
                 self._facts.forget(pid)
                 self._feed(HoldEnded(pid))
-
-
-async def _no_progress(_body: dict[str, Any]) -> None:
-    return None

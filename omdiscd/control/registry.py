@@ -17,8 +17,8 @@ Access = Literal["anyone", "owner", "admin"]
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
-async def _no_progress(_body: dict[str, Any]) -> None:
-    return None
+async def no_progress(_body: dict[str, Any]) -> None:
+    """A Progress that nobody reads."""
 
 
 @dataclass
@@ -30,7 +30,7 @@ class Caller:
     pid: int
     groups: frozenset[int] = frozenset()
     is_admin: bool = False
-    report: Progress = field(default=_no_progress, repr=False)
+    report: Progress = field(default=no_progress, repr=False)
     is_gone: bool = False
     """True once the caller has hung up; a handler that only feeds the caller should end then."""
     has_other_pids: bool = False

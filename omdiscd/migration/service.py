@@ -36,7 +36,7 @@ from omdiscd.admin.verbs import whole
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.config import section
 from omdiscd.configuration.sections import MigrationForm
-from omdiscd.control.registry import Caller, Registry
+from omdiscd.control.registry import Caller, Registry, no_progress
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.program_keys import program_of
 from omdiscd.io.readers import Readers
@@ -346,7 +346,7 @@ class Migration:
         if guest is None:
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
         if guest.home == self._node.number:
-            return await self.move(guest.pid, to, _no_progress, hints)
+            return await self.move(guest.pid, to, no_progress, hints)
         args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints()), "cause": cause}
         return await self._node.call_peer(guest.home, "move-guest", args, HOMEWARD_S)
 
@@ -419,7 +419,7 @@ class Migration:
     async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:
         self.service.crossing.add(pid)
         try:
-            return await self.move(pid, to, _no_progress, rank=Rank.HOME)
+            return await self.move(pid, to, no_progress, rank=Rank.HOME)
         finally:
             self.service.crossing.discard(pid)
 
@@ -526,7 +526,7 @@ class Migration:
             objection = f"node {self._target(to)} lacks an instruction that it uses"
         if objection:
             raise MosixError("unwanted", f"Process {facts.pid} stays on node {peer.node}: {objection}.", 255)
-        report = dict(await self.move(facts.pid, to, _no_progress, hints if by_balancer else None))
+        report = dict(await self.move(facts.pid, to, no_progress, hints if by_balancer else None))
         if advisor is not None and report.get("target") == self._node.number and report.get("in_place"):
             advisor.came_home(facts.pid, peer.node, hints)
         if why := SENT_HOME.get(cause := str(args.get("cause"))):
@@ -625,7 +625,3 @@ def _guest_here(guest: GuestRecord) -> GuestHere:
         hints=guest.hints,
         is_placed=isinstance(guest, PlacedGuest),
     )
-
-
-async def _no_progress(_body: dict[str, Any]) -> None:
-    return None
