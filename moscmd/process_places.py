@@ -27,8 +27,9 @@ NOT_CONFIGURED = -1
 class ProcessPlace:
     """The migration state of one process: its node (0: here), move count, lock, and the reasons it cannot move.
 
-    For a migrated process, `cpu_s` and `rss_bytes` are its usage on the host, if known. `is_waiting` means that its
-    host is unreachable. `repeat_s` is the work that the loss of its host would repeat, or else `why_lost` says why it
+    `cpu_s` is its CPU time on all nodes, if it has been away. `rss_bytes` is its memory on its host, if known.
+    `is_waiting` means that its host is unreachable.
+    `repeat_s` is the work that the loss of its host would repeat, or else `why_lost` says why it
     would be lost. `kept_in` is the directory of the files that a rollback has taken from it. `is_paused`: for lack
     of memory.
     """

@@ -216,7 +216,7 @@ class MigrationService:
         out = await self._move_tree(pid, to, progress, hints)
         if back is None or out is None:
             return back or out
-        out.origin, out.bytes = back.origin, back.bytes + out.bytes
+        out.origin, out.bytes, out.used_s = back.origin, back.bytes + out.bytes, back.used_s
         out.frozen_ms, out.total_ms = back.frozen_ms + out.frozen_ms, back.total_ms + out.total_ms
         return out
 

@@ -167,6 +167,7 @@ async def migrate_back(
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.bytes = session.link.bytes_received - received + streamed_bytes
     report.fed, report.terminal = back.needs_shim, home.job_control.device
+    report.used_s = home.description.end_stay(home.pid)
     session.link.post(Finish())
     return report
 

@@ -97,6 +97,7 @@ async def migrate_on(
         if isinstance(failure, TimeoutError):
             raise MoveStalled(home.pid, f"to node {report.target}", failure, f"at node {report.origin}") from None
         raise
+    report.used_s = home.description.end_stay(home.pid)
     await _commit(home, origin, old, session, dispatcher, move)
     report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
     await _leave(home, origin)

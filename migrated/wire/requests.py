@@ -131,6 +131,7 @@ class MoveReport(msgspec.Struct):
     terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
     `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.  `repeated_s`: after a
     recovery, the work that the process repeats.  `notices`: what its user has to know of its files then.
+    `used_s`: the CPU time on the host that it has left, by PID.
     """
 
     pid: int
@@ -148,6 +149,7 @@ class MoveReport(msgspec.Struct):
     stop_and_copy: str = ""
     repeated_s: float | None = None
     notices: list[str] = []
+    used_s: dict[int, float] = {}
 
     @property
     def has_moved(self) -> bool:

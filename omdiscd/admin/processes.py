@@ -21,6 +21,7 @@ from migrated.mfs.server.undo.set_aside_store import KeptDirectory, SetAsideStor
 from migrated.probe.relatives import PROXY_CHILD_NAME
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
+from omdiscd.admin.cpu_totals import CpuTotals
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.rules_file import load_rules, save_rules
 from omdiscd.core.admin_process import DEFAULT_RULES, ProcessIdentity, ProcessRules, ProcessRulesTable, set_rule
@@ -73,6 +74,7 @@ class ProcessSettings:
     def __init__(self, migration: MigrationControl, state_dir: Path) -> None:
         self._migration = migration
         self.read = migration.read
+        self._cpu_totals = CpuTotals()
         self._state_dir = state_dir
         self._stored = load_rules(state_dir)
         self._table = ProcessRulesTable(self._stored)
@@ -146,8 +148,9 @@ class ProcessSettings:
         process_facts.read_stat(pid)
         return 0
 
-    def has_moved(self, pid: int, _report: Mapping[str, Any]) -> None:
-        """After a move, send the process the signal it asked for (`sigmig`)."""
+    def has_moved(self, pid: int, report: Mapping[str, Any]) -> None:
+        """After a move, count its CPU time, and send the process the signal it asked for (`sigmig`)."""
+        self._cpu_totals.add({int(member): cpu_s for member, cpu_s in report.get("used_s", {}).items()})
         with contextlib.suppress(MosixError, ProcessLookupError):  # it has ended meanwhile
             if wanted := self.rules(pid).sigmig:
                 os.kill(pid, wanted)
@@ -197,6 +200,9 @@ class ProcessSettings:
                 row |= usage.outlook.as_fields()
             if row["pid"] in placed:
                 row["cpu_s"], row["rss_bytes"] = placed[row["pid"]]
+        for row in rows:
+            if (cpu_s := self._cpu_totals.total_s(row["pid"], row.get("cpu_s"))) is not None:
+                row["cpu_s"] = cpu_s
         self._add_kept_files(rows)
         if with_cantmove:
             await self._add_reasons([row for row in rows if to_survey is None or row["pid"] in to_survey])

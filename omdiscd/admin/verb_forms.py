@@ -89,7 +89,7 @@ class ProcessListRow(TypedDict):
     jail_of: NotRequired[Annotated[int, "of any process in a guest's jail: the guest's home node"]]
     part_of: NotRequired[Annotated[int, "of a child that only serves a deputy: the deputy's PID"]]
     paused: NotRequired[Annotated[bool, "of a process that is paused because this node is short of memory"]]
-    cpu_s: NotRequired[Annotated[float, "if it is away: its CPU time; if placed, with its children's"]]
+    cpu_s: NotRequired[Annotated[float, "if it has been away: its CPU time on all nodes; if placed, with children"]]
     rss_bytes: NotRequired[Annotated[int, "if it is away: its resident memory"]]
     waiting: NotRequired[Annotated[bool, "if it is away: its host is unreachable"]]
     repeat_s: NotRequired[Annotated[float | None, "if it is away: the work that a recovery would repeat"]]

@@ -33,6 +33,13 @@ class JobDescription(msgspec.Struct):
         """The tree's memory, by the survey or the host's report, whichever is more."""
         return max(self.usage.tree_bytes, estimated_bytes([one.facts for one in self.tree.all_processes]))
 
+    def end_stay(self, root: int) -> dict[int, float]:
+        """The tree leaves its host.  Returns the CPU seconds that it has used there, by PID."""
+        usage = self.usage
+        members = {pid: (0.0, rss_bytes) for pid, (_, rss_bytes) in usage.members.items()}
+        self.usage = msgspec.structs.replace(usage, cpu_s=0.0, members=members)
+        return {root: usage.cpu_s} | {pid: cpu_s for pid, (cpu_s, _) in usage.members.items()}
+
     def forget(self, pid: int) -> None:
         """This descendant has ended."""
         left = [one for one in self.tree.members if one.facts.pid != pid]

@@ -92,6 +92,7 @@ async def recover(home: HomeState, progress: ReportProgress, *, may_be_inexact: 
     announce_recovery(home, repeated_s)
     report = MoveReport(home.pid, session.node, home.spec.node, fed=is_fed, repeated_s=repeated_s)
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
+    report.used_s = home.description.end_stay(home.pid)
     report.terminal, report.notices = home.job_control.device, notices
     return report
 
