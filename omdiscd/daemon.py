@@ -53,6 +53,7 @@ from omdiscd.joining.inviting import Inviting
 from omdiscd.joining.joining import Joining, Restart
 from omdiscd.joining.removing import Removing
 from omdiscd.migration.checkpoints import Checkpoints
+from omdiscd.migration.debuggers import Debuggers
 from omdiscd.migration.log import MoveLog
 from omdiscd.migration.service import Migration
 from omdiscd.placement.service import PlacementService
@@ -172,7 +173,7 @@ class Daemon:
         balancing.announce_by(self.membership.gossip_to)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
         self.services += [balancing, moves, files, accounting := Accounting(self.node, migration)]
-        self.services += [KeptDigests(paths), CacheUpkeep(self.node)]
+        self.services += [KeptDigests(paths), CacheUpkeep(self.node), Debuggers(migration)]
         accounting.on_loss(recorder.note_loss)
         self.services.append(placement := PlacementService(self.node, administration, migration, balancing, form))
         placement.on_start(recorder.note_start)

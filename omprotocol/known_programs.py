@@ -64,6 +64,10 @@ class ProgramProfile(NamedTuple):
     """If it has a terminal, it is a part of a login session and no job.  A shell is so only if it is interactive."""
     is_shell: bool = False
 
+    # What it does to other processes
+    is_debugger: bool = False
+    """It opens the list of another process's mappings in order to debug or profile that process."""
+
 
 UNKNOWN: Final = ProgramProfile()
 COMPILATION: Final = ProgramProfile(keeps_name=True, opens_fifos=False, replaces=(b".o",))
@@ -138,6 +142,7 @@ _ROWS: Final = (
     ),
     _interpreters("bash", b"-o", b"-O"),
     _interpreters("lua|luajit|dotnet|mono|R|octave|octave-cli|guile|awk|gawk|mawk|sh|dash|zsh|tclsh"),
+    ("gdb|lldb|lldb-server|eu-stack|py-spy|pystack|austin|rbspy", ProgramProfile(is_debugger=True)),
     ("|".join(SHELLS), ProgramProfile(serves_terminal=True)),
     ("|".join(_COMMAND_SHELLS), ProgramProfile(is_shell=True)),
 )

@@ -13,6 +13,7 @@ install_optional "the tests" "
 /usr/lib*/libc.a:/usr/lib/*/libc.a=libc6-dev
 /usr/bin/script=bsdutils
 /usr/bin/tmux=tmux
+/usr/bin/strace=strace
 /usr/bin/time=time
 /usr/bin/Rscript=r-base-core
 /usr/bin/octave-cli=octave
