@@ -15,6 +15,7 @@ from typing import Final
 from migrated.core.commit_states import State
 from migrated.core.lease import certain_after_s
 from migrated.core.reasons.losing import WhyLost
+from migrated.home.kind_contexts import KindContexts
 from migrated.home.migrate_back import deliver_output
 from migrated.home.outcome_query import ask_node
 from migrated.home.recovery.notices import announce_recovery, announce_rollback, home_pids
@@ -68,19 +69,22 @@ async def recover(home: HomeState, progress: ReportProgress, *, may_be_inexact: 
     repeated_s = home.points.repeated_s(home.worked_until_s)
     home.step(State.RETURNING)
     home.relays.pause_input()
+    recovering = KindContexts()
     try:
         with home.points.sealed():
             point = await _checked_point(home, session)
             point, undone = await _roll_back(home, session, point, may_be_inexact or home.points.terms.may_be_inexact)
+            recovering.enter(kind.recovering(session) for kind in home.kinds)
             close_session(home, session)
     except BaseException:
+        recovering.close()
         home.settle(State.AWAY)
         if not session.link.is_closed:
             home.resume()
         raise
     notices = announce_rollback(home, undone)
     try:
-        with contextlib.closing(point):
+        with recovering, contextlib.closing(point):
             await progress(MoveProgress("fence"))
             await _until_stopped(home, session)
             await progress(MoveProgress("copy"))

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -74,11 +73,11 @@ class Export:
     for_everybody: AccountRule | None = None
     hidden_types: frozenset[str] = field(default=HIDDEN_TYPES)
 
-    def enter(self, as_root: Callable[[], None] = lambda: None) -> tuple[int, bool]:
+    def enter(self) -> tuple[int, bool]:
         """Enter the export for good. Returns an O_PATH descriptor of its root, and whether close() can report errors.
 
-        Afterwards the process has the export's root and user, and /proc/self/fd as its working directory. `as_root` is
-        called just before privileges are dropped. Raises OSError.
+        Afterwards the process has the export's root and user, and /proc/self/fd as its working directory.
+        Raises OSError.
         """
         keep_quotas_readable()
         proc_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -95,7 +94,6 @@ class Export:
         finally:
             os.close(proc_fd)
             os.close(fds_fd)
-        as_root()
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
         if self.for_everybody is not None:
             fs_syscalls.keep_capabilities(_FOR_EVERYBODY)

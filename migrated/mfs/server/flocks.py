@@ -1,28 +1,28 @@
-"""The flock(2) locks that a file server holds for its guest, each on a dedicated open file description.
+"""The flock(2) locks that a file server holds for its guest, each on an open file description of its own.
 
 When the process returns home it receives that description as its open file, the only way to hand such a lock over. The
-file is therefore opened through home's mounts. A file in the server's private mounts would prevent later moves.
+file is therefore opened through home's mounts (see home_mounts). One that is open for writing is not opened again,
+since a watcher would take the unlock for its close.
 """
 
 from __future__ import annotations
 
 import fcntl
 import os
-import stat
 from typing import Final
 
 from migrated.core.file_locks import NONE, READ, WRITE
 from migrated.mfs.protocol.fuse_structs import LockIn
+from migrated.mfs.server.home_mounts import HomeMounts
 from migrated.mfs.server.open_file import ServedFile
 
 _OPERATIONS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
-_REOPEN_FLAGS: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class Flocks:
-    """The flock locks of one connection. `home` is a descriptor of home's root, or -1 to use the server's mounts."""
+    """The flock locks of one connection."""
 
-    def __init__(self, home: int) -> None:
+    def __init__(self, home: HomeMounts) -> None:
         self._home = home
         self._held: dict[ServedFile, tuple[int, int]] = {}  # the descriptor, and the PID that took the lock
 
@@ -73,15 +73,7 @@ class Flocks:
 
     def _open_again(self, file: ServedFile) -> int:
         mode = fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE
-        if self._home >= 0:
-            try:
-                path = os.readlink(str(file.fd))  # the working directory is /proc/self/fd
-                fd = os.open(path.lstrip("/"), mode | _REOPEN_FLAGS, dir_fd=self._home)
-            except OSError:
-                fd = -1  # deleted, renamed, or not to be opened twice
-            if fd >= 0:
-                status = os.fstat(fd)
-                if (status.st_dev, status.st_ino) == file.node.key and stat.S_ISREG(status.st_mode):
-                    return fd
-                os.close(fd)
-        return os.open(str(file.fd), mode | os.O_CLOEXEC)
+        if mode != os.O_RDONLY and not (file.is_borrowed and file.node.handles > 1):  # those may be one description
+            return os.dup(file.fd)
+        with self._home.found(file.fd) as there:
+            return os.open(str(there), mode | os.O_CLOEXEC)

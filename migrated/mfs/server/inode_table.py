@@ -166,11 +166,13 @@ class NodeTable:
         if not self.keeps_mounts_apart or name in _DOTS:
             return 0
         if (node.fd < 0 or node.kind != _DIRECTORY) and node.parent is parent and node.name == name:
-            return 0  # a granted file is open through the job's own mount, of which the server has a copy
+            return 0
         try:
             found = mount_id_at(parent.fd, name)
-            if (fd := max(node.fd, node.used_fd)) >= 0:
-                return 0 if found == mount_id_at(fd) else found
+            if (fd := max(node.fd, node.used_fd)) >= 0 and found == mount_id_at(fd):
+                return 0
+            if fd >= 0 and node.kind == _DIRECTORY:  # a file may be open in home's mounts, which have other ids
+                return found
             if node.parent is None:
                 return 0
             above = self.get(node.parent.id).fd

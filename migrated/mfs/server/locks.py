@@ -49,6 +49,7 @@ from migrated.mfs.protocol.fuse_constants import LK_FLOCK
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.flocks import Flocks
+from migrated.mfs.server.home_mounts import HomeMounts
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.record_locks import OwnerAndFile, RecordLocks
 from omprotocol.timeouts import scaled
@@ -103,14 +104,15 @@ class Locks:
     """The file locks of one connection's guest.
 
     `desk` is a socket to the home shim and `board` the page shared with that shim. Both are needed for a process that
-    may already hold locks when it arrives. `home` is a descriptor of home's root, or -1 (see `Flocks`).
+    may already hold locks when it arrives. `home` is a descriptor of home's root, or -1 (see home_mounts).
     """
 
     def __init__(self, desk: socket.socket | None = None, board: SharedLockPage | None = None, home: int = -1) -> None:
         self.desk = desk
         self._shared_page = board
         self._records = RecordLocks()
-        self._flocks = Flocks(home)
+        self.home_mounts = HomeMounts(home)
+        self._flocks = Flocks(self.home_mounts)
         self._deputy_locks: dict[OwnerAndFile, _DeputyLock] = {}
         self._pending: dict[int, _Request] = {}
         self._own_number = 0

@@ -30,7 +30,7 @@ class Grants:
     """Descriptors that the server falls back to when its user is denied access.
 
     `names` maps a directory's device and inode, and a name, to an O_PATH descriptor. `files` maps device, inode and
-    access mode to a newly opened descriptor.
+    access mode to a newly opened descriptor. Files that are written are not among them: the server borrows those.
     """
 
     def __init__(self) -> None:
@@ -84,7 +84,7 @@ class Grants:
             directory = self.names[key]
         status = os.stat(use.link)
         file = (status.st_dev, status.st_ino, use.access)
-        if stat.S_ISREG(status.st_mode) and file not in self.files:
+        if stat.S_ISREG(status.st_mode) and use.access == os.O_RDONLY and file not in self.files:
             self.files[file] = os.open(use.link, use.access | os.O_CLOEXEC)
 
 

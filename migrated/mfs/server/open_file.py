@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 from collections.abc import Callable
 
@@ -15,16 +16,17 @@ class ServedFile:
     `is_restored` means that the deputy may have it open too. `late_error` is the errno of a failed write-behind write.
     `log` is set if the offset is shared with processes at home (see shared_descriptions).
     `is_inherited` means that `fd` is the very description that processes at home have (see inherited_files).
+    `is_borrowed` means that it is the one that the process had before its move, whose offset must stay as it is.
     On a standing connection, `job` is the number of the job that has opened or locked it, or 0 (see job_files).
     `divert`, if set, is called instead of pwritev2(2) (see undo/held_writes).
     """
 
-    __slots__ = ("divert", "fd", "is_inherited", "is_restored", "job", "late_error", "log", "node")
+    __slots__ = ("divert", "fd", "is_borrowed", "is_inherited", "is_restored", "job", "late_error", "log", "node")
 
     def __init__(self, fd: int, node: Inode) -> None:
         self.fd = fd
         self.node = node
-        self.is_restored = self.is_inherited = False
+        self.is_restored = self.is_borrowed = self.is_inherited = False
         self.job = self.late_error = 0
         self.log: SharedOffset | None = None
         self.divert: Callable[[int, memoryview, int, int], int] | None = None
@@ -40,7 +42,7 @@ class ServedFile:
         """
         log = self.log if self.continues_log(offset) else None
         fd, at = (self.fd, offset) if log is None else (log.fd, -1)
-        count = os.pwritev(fd, [data], at, how) if self.divert is None else self.divert(fd, data, at, how)
+        count = _write_at(fd, data, at, how) if self.divert is None else self.divert(fd, data, at, how)
         if log is not None:
             log.next_offset = offset + count
         return count
@@ -50,3 +52,14 @@ class ServedFile:
         if self.late_error:
             error, self.late_error = self.late_error, 0
             raise OSError(error, "an earlier write failed")
+
+
+def _write_at(fd: int, data: memoryview, offset: int, how: int) -> int:
+    """Like pwritev2(2), but O_APPEND does not override `offset`.  A description of the process may have that flag."""
+    if offset < 0 or how & os.RWF_APPEND or not (flags := fcntl.fcntl(fd, fcntl.F_GETFL)) & os.O_APPEND:
+        return os.pwritev(fd, [data], offset, how)
+    fcntl.fcntl(fd, fcntl.F_SETFL, flags & ~os.O_APPEND)
+    try:
+        return os.pwritev(fd, [data], offset, how)
+    finally:
+        fcntl.fcntl(fd, fcntl.F_SETFL, flags)

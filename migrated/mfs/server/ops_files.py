@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import io
 import os
 import time
 from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol import open_leases
-from migrated.mfs.protocol.closed_files import report_closed
+from migrated.mfs.protocol.closed_files import borrow, report_closed
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import (
     FMODE_EXEC,
@@ -58,16 +59,7 @@ from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.undo.fence import job_of
 
 _DROPPED: Final = (
-    os.O_CREAT
-    | os.O_EXCL
-    | os.O_NOCTTY
-    | os.O_NOFOLLOW
-    | os.O_DIRECT
-    | os.O_APPEND
-    | os.O_SYNC
-    | os.O_DSYNC
-    | os.O_NONBLOCK
-    | FMODE_EXEC
+    os.O_CREAT | os.O_EXCL | os.O_NOCTTY | os.O_NOFOLLOW | os.O_DIRECT | os.O_APPEND | os.O_NONBLOCK | FMODE_EXEC
 )
 """Open flags that the host's kernel handles itself, or that come again with every write."""
 PUSH_MAX_BYTES: Final = 64 << 10
@@ -101,10 +93,11 @@ def _check_program(fd: int) -> None:
         raise
 
 
-def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
+def _opened(session: ServerSession, fd: int, node: Inode, flags: int, *, is_borrowed: bool = False) -> bytes:
     if flags & FMODE_EXEC and session.recalls_for_32_bit:
         _check_program(fd)
     handle, file = _add_file(session, fd, node)
+    file.is_borrowed = is_borrowed
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
@@ -233,23 +226,25 @@ def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         return _open_inherited(session, session.inherited, node, flags)
     if node is not None and session.watch is not None:
         session.watch.check_name(node)
-    if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
+    if node is not None and node.kind == REGULAR and not flags & (os.O_TRUNC | os.O_ACCMODE):
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:
             return _opened(session, quickly, node, asked)
     node = session.nodes.get(header.nodeid)
     if node.kind != REGULAR:
         raise OSError(errno.ENXIO, "only regular files are opened at home")
-    path = str(node.fd)
+    is_restored = session.is_arriving and flags & os.O_ACCMODE and not flags & os.O_TRUNC
+    if is_restored and session.closed_files and (own := borrow(session.closed_files, node.key, asked)) is not None:
+        return _opened(session, own, node, asked, is_borrowed=True)
     try:
-        fd = session.open_retrying(path, flags)
+        fd = session.open_at_home(node.fd, flags)
     except PermissionError as error:
         granted = session.nodes.grants.open_file(node.key, flags)
         if granted is not None:
             return _opened(session, granted, node, asked)
         if error.errno != errno.EPERM or not args.flags & os.O_APPEND:
             raise
-        fd = session.open_retrying(path, flags | os.O_APPEND)
+        fd = session.open_at_home(node.fd, flags | os.O_APPEND)
     if args.open_flags & OPEN_KILL_SUIDGID and args.flags & os.O_TRUNC:
         kill_suidgid(session, fd)
     return _opened(session, fd, node, asked)
@@ -261,7 +256,7 @@ def create(session: ServerSession, header: Header, body: memoryview) -> bytes:
     parent = session.nodes.get(header.nodeid)
     session.create_as(header, args.umask)
     flags = args.flags & ~_DROPPED | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
-    fd = session.open_retrying(name, flags | args.flags & os.O_EXCL, args.mode & 0o7777, parent.fd)
+    fd = session.open_at_home(parent.fd, flags | args.flags & os.O_EXCL, args.mode & 0o7777, name)
     answer = _created(session, fd, parent, name, flags | args.flags & os.O_APPEND)
     is_restored = header.uid == 0 != session.uid and session.impersonator is None and args.flags & os.O_EXCL
     return _with_root_as_owner(answer) if is_restored else answer
@@ -285,7 +280,7 @@ def tmpfile(session: ServerSession, header: Header, body: memoryview) -> bytes:
         return _tmpfile_again(session, parent)
     session.create_as(header, args.umask)
     flags = args.flags & ~_DROPPED | os.O_TMPFILE | args.flags & os.O_EXCL
-    fd = session.open_retrying(str(parent.fd), flags, args.mode & 0o7777)
+    fd = session.open_at_home(parent.fd, flags, args.mode & 0o7777)
     return _created(session, fd, parent, b"", flags)
 
 
@@ -469,7 +464,9 @@ def fallocate(session: ServerSession, header: Header, body: memoryview) -> bytes
 
 def lseek(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = LSEEK_IN.unpack(body)
-    return LSEEK_OUT.pack(os.lseek(session.file(args.fh).fd, args.offset, args.whence))
+    file = session.file(args.fh)
+    with io.FileIO(session.open_retrying(str(file.fd), os.O_RDONLY) if file.is_borrowed else os.dup(file.fd)) as own:
+        return LSEEK_OUT.pack(own.seek(args.offset, args.whence))
 
 
 def copy_file_range(session: ServerSession, header: Header, body: memoryview) -> bytes:

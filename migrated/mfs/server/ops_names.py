@@ -177,7 +177,7 @@ def link(session: ServerSession, header: Header, body: memoryview) -> bytes:
     source = nodes.get(old)
     if parent.fd < 0:
         raise OSError(errno.ESTALE, "the directory is gone")
-    os.link(str(source.fd), name, dst_dir_fd=parent.fd, follow_symlinks=True)
+    session.home_mounts.link(source.fd, parent.fd, name)
     return session.entry(*nodes.lookup(parent, name))
 
 

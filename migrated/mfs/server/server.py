@@ -101,7 +101,7 @@ def serve(
     * `fence` lets the shim end the service of a job.
     * `failed_writes` tells the shim of a job that has lost a write. The fence is closed for it at once.
     * `job_files` lets the placer close the files of one job (see standing/job_files).
-    * `closed_files` is told when the guest has closed a file that it had open for writing on arrival.
+    * `closed_files` lends the files that the guest has open for writing on arrival, and is told of their close.
     * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
@@ -110,13 +110,8 @@ def serve(
     _make_room_for_descriptors(stream.fileno())
     gc.freeze()  # otherwise a collection would copy every page shared with the parent
     gc.set_threshold(_NEW_OBJECTS_MAX)
-
-    def reopen_shared_files() -> None:
-        for file in common:
-            file.enter_view()
-
     with keeping_parent_death_signal():
-        root_fd, flush_matters = view.enter(reopen_shared_files)
+        root_fd, flush_matters = view.enter()
     asker = None if view.for_everybody is None else Impersonator(view.for_everybody)
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):

@@ -33,6 +33,7 @@ from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_use
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
 from migrated.mfs.server.caching.write_credits import Credits
+from migrated.mfs.server.home_mounts import HomeMounts
 from migrated.mfs.server.impersonation import Impersonator, is_searched_alike
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
@@ -100,6 +101,7 @@ class ServerSession:
         self.has_no_opens = False
         """Whether the proxy has agreed to ServerMode.COMPILER."""
         self.locks = locks
+        self.home_mounts = HomeMounts() if locks is None else locks.home_mounts
         self.uid = os.geteuid()
         self.gid = os.getegid()
         self.privileged = self.uid == 0
@@ -256,6 +258,11 @@ class ServerSession:
             if error.errno != errno.EMFILE or not self.nodes.make_room(FD_MARGIN):
                 raise
             return os.open(path, flags | os.O_CLOEXEC, mode, dir_fd=dir_fd)
+
+    def open_at_home(self, fd: int, flags: int, mode: int = 0, name: bytes = b"") -> int:
+        """Open the file `fd`, or `name` in that directory.  For writing, it uses home's mounts.  Raises OSError."""
+        with (self.home_mounts if flags & os.O_ACCMODE else HomeMounts()).found(fd) as there:
+            return self.open_retrying(name or str(there), flags, mode, there if name else None)
 
     def shown_ino(self, device: int, ino: int, kind: int) -> int:
         """The inode number that the host's kernel sees.

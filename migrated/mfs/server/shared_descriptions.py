@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.linux.cached_stat import mount_id_at
 from migrated.linux.syscalls import copy_descriptor, open_same
 
 FILES_MAX: Final = 4096
@@ -35,12 +36,9 @@ def owner_may_use(status: os.stat_result) -> bool:
 
 
 def is_tmpfile(link: str) -> bool:
-    """Whether the /proc link leads to an O_TMPFILE file that its owner could reopen in its directory.
-
-    Raises OSError.
-    """
+    """Whether the /proc link leads to an O_TMPFILE file whose directory still exists. Raises OSError."""
     (directory, name), status = os.path.split(os.readlink(link)), os.stat(link)
-    return name == f"#{status.st_ino}{DELETED}" and owner_may_use(status) and os.path.isdir(directory)
+    return name == f"#{status.st_ino}{DELETED}" and os.path.isdir(directory)
 
 
 def has_lost_name(link: str) -> bool:
@@ -59,6 +57,8 @@ def open_in_mount_of(directory: str, link: str, flags: int) -> int:
         held.callback(os.close, mount)
         file = os.open(link, os.O_PATH | os.O_CLOEXEC)
         held.callback(os.close, file)
+        if mount_id_at(file) == mount_id_at(mount):
+            return os.open(f"/proc/self/fd/{file}", flags | os.O_CLOEXEC)
         return open_same(mount, file, flags | os.O_CLOEXEC)
 
 
@@ -100,19 +100,11 @@ class SharedDescription(SharedOffset):
         """In a file server: whether the tmpfile has been recreated for the host's kernel."""
         self.has_other_users = False
         """Whether a process that is no ancestor of the tree had the file open when the tree left home."""
-        self._directory, self._name = os.path.split(os.readlink(f"/proc/self/fd/{fd}"))
+        self._name = os.path.basename(os.readlink(f"/proc/self/fd/{fd}"))
 
     def is_log_with(self, flags: int) -> bool:
         """Whether this is a log whose access mode and O_APPEND match the open(2) `flags`."""
         return self.next_offset is not None and not (flags ^ fcntl.fcntl(self.fd, fcntl.F_GETFL)) & _MODE
-
-    def enter_view(self) -> None:
-        """Reopen a tmpfile through the file server's own mounts, since link(2) cannot cross mounts. Requires root."""
-        if self.is_tmpfile and self.next_offset is None:  # a log needs the shared description itself
-            with contextlib.suppress(OSError):  # the guest then gets an error if it links the file
-                ours = open_in_mount_of(self._directory, str(self.fd), os.O_PATH)
-                os.close(self.fd)
-                self.fd = ours
 
     def is_called(self, name: bytes) -> bool:
         """In a file server: whether /proc shows the file under `name`. A tmpfile keeps that name after it is linked."""

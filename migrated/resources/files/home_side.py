@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 from migrated.core.deleted_suffix import DELETED
@@ -23,6 +23,7 @@ from migrated.resources.files.messages import FilePlan, OffsetMoved, SyncRequest
 from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
+from migrated.resources.files.returned_writers import ReturnedWriters
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.files.sync_exchange import answer_sync
 from migrated.resources.files.written_files import WrittenFiles
@@ -45,6 +46,7 @@ class HomeFiles(HomeSide):
         self._session: Session | None = None
         self._mapped_links: list[str] = []
         self._originals = Originals()
+        self._recovered: ReturnedWriters | None = None
         self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
@@ -112,7 +114,9 @@ class HomeFiles(HomeSide):
             plan = self._plan(move.dumped)
             plan.written = [] if move.target.has_file_server else [*self._written.links(), *self._mapped_links]
             prepare.add(plan)
-        yield
+        server = None if move.source is None else move.source.file_server_pid
+        with self._written.lending(self._holders(move.source) if server is None else [server]):
+            yield
         check_names(self.home.pid, self._names(move.source) - self._names_before, images)
 
     @contextlib.contextmanager
@@ -149,9 +153,20 @@ class HomeFiles(HomeSide):
             self.home.recall_needed.set()
 
     @contextlib.contextmanager
+    def recovering(self, session: Session) -> Iterator[None]:
+        with contextlib.closing(ReturnedWriters(self.home.pid, session.file_server_pid)) as writers:
+            writers.keep_all()
+            self._recovered = writers
+            try:
+                yield
+            finally:
+                self._recovered = None
+
+    @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
         local_shims = self.home.own_pids() - {os.getpid(), *self.home.pids} if back.source.is_local else ()
-        with contextlib.closing(ReturningFiles(self.home, back, self._files, self._kernel, self._originals)) as side:
+        side = ReturningFiles(self.home, back, self._files, self._kernel, self._originals, self._recovered)
+        with contextlib.closing(side):
             yield side
         for pid in local_shims if back.is_home else ():  # it has the shared files too
             self._busy.outlast(pid)
@@ -195,7 +210,11 @@ class HomeFiles(HomeSide):
     def _uses(self, source: Session | None) -> list[Use]:
         if source is not None and source.file_server_pid is not None:
             return [use for uses in served_files(source.file_server_pid).values() for use in uses]
-        return [use for pid in (self.home.pids if source is None else self.home.local_pids()) for use in uses_of(pid)]
+        return [use for pid in self._holders(source) for use in uses_of(pid)]
+
+    def _holders(self, source: Session | None) -> Sequence[int]:
+        """The processes of a tree that has no file server."""
+        return list(self.home.pids if source is None else self.home.local_pids())
 
     def _names(self, source: Session | None) -> FileNames:
         """The files that the tree has open or mapped, by the names that they have at home now."""

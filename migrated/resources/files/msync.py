@@ -28,9 +28,10 @@ def write_back(pids: Iterable[int]) -> None:
 
 
 def _flush(path: Path) -> None:
+    """Access mode 3 can neither read nor write, so no watcher at home takes its close for that of a writer."""
     try:
-        descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        descriptor = os.open(path, os.O_ACCMODE | os.O_CLOEXEC)
     except PermissionError:  # the user has lost write permission since opening the file
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         os.fsync(descriptor)
-    os.close(descriptor)  # FUSE writes back synchronously whenever a writable descriptor is closed
+    os.close(descriptor)  # FUSE writes back synchronously at a close, unless that was opened for reading only

@@ -128,6 +128,8 @@ class PlacerFiles(PlacerSide, HomeFiles):
     def prepare_restart(self) -> dict[int, list[int]]:
         assert self.home.session is not None
         self.home.session.release_files()
+        if self._recovered is not None:
+            self._recovered.close()
         self._files.offsets.rewind()
         self._files.close()
         return {}

@@ -23,6 +23,7 @@ from migrated.resources.files.memfd import NewMemfds
 from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import update_paths
+from migrated.resources.files.returned_writers import ReturnedWriters
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.files.shared_memory_return import NewSharedMemory
 from migrated.resources.interface.errors import NotInPlace
@@ -31,8 +32,18 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 
 
 class ReturningFiles(ReturnSide):
-    def __init__(self, home: Home, back: Return, shared: SharedFiles, kernel: KernelFiles, copied: Originals) -> None:
+    def __init__(
+        self,
+        home: Home,
+        back: Return,
+        shared: SharedFiles,
+        kernel: KernelFiles,
+        copied: Originals,
+        writers: ReturnedWriters | None,
+    ) -> None:
+        """Takes ownership of `writers`, which a recovery has kept."""
         super().__init__(home, back)
+        self._writers = writers or ReturnedWriters(home.pid, back.source.file_server_pid)
         self._shared = shared
         self._kernel = kernel
         self._originals = copied
@@ -67,6 +78,7 @@ class ReturningFiles(ReturnSide):
                 state.program.versions.pop(name, None)
             if (directory := self._working_directory(state)) is not None:
                 process.mapped[state.cwd] = directory
+        self._writers.match(tree)
         self._memory.match(tree)
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
@@ -77,6 +89,7 @@ class ReturningFiles(ReturnSide):
         assert self._injected is not None
         if paths := self._injected.wrongly_mapped(self.back.states):
             raise NotInPlace(self.home.pid, [WhyNotBack.OTHER_FILE(path=path) for path in sorted(paths)])
+        self._writers.set_offsets()
 
     def let_go(self) -> None:
         self.back.source.release_files()
@@ -85,6 +98,7 @@ class ReturningFiles(ReturnSide):
 
     def close(self) -> None:
         self._memory.close()
+        self._writers.close()
         if self._injected is not None:
             self._injected.close()
 

@@ -1,6 +1,6 @@
-"""Closes in the deputies the files that the tree had open for writing when it left, once the body has closed them.
+"""Lends a new file server the files that the tree has open for writing, and closes them in the deputies after the body.
 
-The kernel would not execute such a file (ETXTBSY) for as long as a deputy has it.
+The kernel would not execute such a file (ETXTBSY) for as long as a deputy has it, nor tell a watcher of the close.
 
 The file server waits for that and makes the last close itself, since one by another process would void the recovery
 point.
@@ -13,14 +13,15 @@ import contextlib
 import os
 import socket
 from collections import defaultdict
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from migrated.core.file_locks import POSIX
 from migrated.core.reasons.losing import WhyLost
 from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.open_writers import OpenWriters, Writer
 from migrated.linux.credentials import acting_as
 from migrated.linux.syscalls import copy_descriptor
-from migrated.mfs.protocol.closed_files import answer_closed, next_closed
+from migrated.mfs.protocol.closed_files import CLOSED, FileRequest, answer_request, next_request
 from migrated.mfs.protocol.inode import Key
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.resources.interface.home import Home, Session
@@ -38,6 +39,8 @@ class WrittenFiles:
         """Where the body runs, or is being started."""
         self._late: set[Key] = set()
         """Files that were closed during a move, when the deputies must not change."""
+        self._lendable = OpenWriters(())
+        self._lent: set[Writer] = set()
 
     def take(self) -> None:
         """Note the files of the frozen tree."""
@@ -64,6 +67,15 @@ class WrittenFiles:
             finally:
                 loop.remove_reader(ours)
 
+    @contextlib.contextmanager
+    def lending(self, pids: Iterable[int]) -> Iterator[None]:
+        """While a copy is restored.  `pids`: the frozen originals, or the file server of the frozen body."""
+        self._lendable, self._lent = OpenWriters(pids), set()
+        try:
+            yield
+        finally:
+            self._lendable = OpenWriters(())
+
     def close_for_local_guest(self, shared: Container[Key]) -> list[tuple[int, Descriptor]]:
         """Close the files at once, since no file server will report its closes.  Returns the unshared ones that stay.
 
@@ -89,13 +101,30 @@ class WrittenFiles:
                 os.close(fd)
 
     def _answer(self, channel: socket.socket, session: Session) -> None:
-        if (key := next_closed(channel)) is None:
+        if (request := next_request(channel)) is None:
             asyncio.get_running_loop().remove_reader(channel)
             return
-        is_current = session is self.session
-        if is_current and not self._home.is_away:
-            self._late.add(key)
-        answer_closed(channel, key, self._close(key) if is_current and self._home.is_away else [])
+        copies = []
+        if request.flags != CLOSED:
+            with contextlib.suppress(OSError):  # its holder has been killed
+                copies = self._lend(request)
+        elif session is self.session and self._home.is_away:
+            copies = self._close(request.key)
+        elif session is self.session:
+            self._late.add(request.key)
+        answer_request(channel, request, copies)
+
+    def _lend(self, request: FileRequest) -> list[int]:
+        """A request does not say which of a file's descriptions it stands for.  Only a lock tells them apart."""
+        alike = [one for one in self._lendable.of(request.key[1], request.flags) if one.key == request.key]
+        if not alike or request.key in self._home.tree.dormant_files:
+            return []
+        usable = [one for one in alike if not one.flags & os.O_DIRECT and (len(alike) == 1 or not one.locks)]
+        if not usable:
+            return [os.open(f"/proc/{alike[0].pid}/fd/{alike[0].fd}", request.flags & os.O_ACCMODE | os.O_CLOEXEC)]
+        writer = min(usable, key=lambda one: (one in self._lent, (one.flags ^ request.flags) & os.O_APPEND))
+        self._lent.add(writer)
+        return [writer.copy()]
 
     def _close(self, key: Key) -> list[int]:
         """Returns copies of the open files that it has closed."""

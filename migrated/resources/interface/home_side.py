@@ -110,6 +110,13 @@ class HomeSide:
     def resume(self) -> None:
         """The body runs, after a move or after a failed one: send it input."""
 
+    def recovering(self, session: Session) -> AbstractContextManager[None]:
+        """Enter: the job's files are set back to its recovery point, and `session` is about to be closed.
+
+        Leave: the job runs at home, or is lost.  Neither may fail.
+        """
+        return contextlib.nullcontext()
+
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
         """Enter: the body is captured for a return in place.  May correct `back.states`, and add to `back.reasons`.
 

@@ -7,6 +7,7 @@ releases a process's record locks on it, so a restore in place must be able to k
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import logging
 import os
@@ -16,9 +17,14 @@ from typing import Final, NamedTuple
 
 from migrated.core.file_locks import LockTarget
 from migrated.core.x86 import Call
+from migrated.deputy.create import Deputy
 from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.inject_fd import inject_descriptor_at
+from migrated.deputy.open_writers import OpenWriters, Writer
 from migrated.deputy.remote_calls import hurried, run_in_deputy
 from migrated.inplace.fd_diff import AS_OPENED
+from migrated.linux.procfs import read_mount_ids
+from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.other_holders import identity
@@ -79,8 +85,10 @@ class LockDescriptors:
         if target.fd in deputy.own_fds or (file := identity(f"/proc/{pid}/root{path}"))[1] != target.inode:
             return False
         self._home.mark_effect()
+        served = [one for one in OpenWriters([server]).of(target.inode, target.flags) if one.key == file]
+        writer = served[0] if len(served) == 1 and served[0].mount_id in read_mount_ids(pid) else None
         with hurried(pid):
-            run_in_deputy(pid, deputy, partial(_open, deputy.stack, target))
+            run_in_deputy(pid, deputy, partial(_give, deputy, target, writer))
         self._provided[pid, file] = _Provided(target.fd, is_new=True)
         return self.number_of(pid, file) is not None
 
@@ -121,6 +129,17 @@ def _matches(entry: Descriptor, target: LockTarget) -> bool:
 
 def _locked_inodes(pid: int) -> set[int]:
     return {identity(f"/proc/{pid}/fd/{lock.fd}")[1] for lock in read_file_locks(pid)}
+
+
+def _give(deputy: Deputy, target: LockTarget, writer: Writer | None, tracee: Tracee) -> None:
+    """A watcher would take the close of a second description, at the unlock, for the end of the writing."""
+    with contextlib.ExitStack() as copies:
+        copies.callback(os.close, commands := copy_descriptor(deputy.pid, deputy.deputy_fd))
+        if writer is None or unread_bytes(commands):  # an injection would drop those
+            _open(deputy.stack, target, tracee)
+        else:
+            copies.callback(os.close, fd := writer.copy())
+            inject_descriptor_at(tracee, deputy.pid, deputy, fd, {target.fd: 0})
 
 
 def _open(scratch: int, target: LockTarget, deputy: Tracee) -> None:

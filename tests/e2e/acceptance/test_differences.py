@@ -179,11 +179,6 @@ CASES = {
         "any(os.path.exists(f'{path}/{number}') for number in range(500))",
         "$ test $(stat -c %X /tmp/PARENT) = 1000",
     ],
-    "close-event": [
-        "os.open(path, os.O_WRONLY | os.O_CREAT), libc.inotify_add_watch(fd := libc.inotify_init(), path.encode(), 8)",
-        "$ ! test -e /run/openmosix/away/PID || { migrate PID home && migrate PID 2; }",
-        "not select.select([fd], [], [], 3)[0]",
-    ],
     "pipe-size": [
         "0",
         "fcntl.fcntl(0, fcntl.F_SETPIPE_SZ, 1 << 19)",

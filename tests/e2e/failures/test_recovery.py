@@ -20,6 +20,7 @@ from omlab.process import PIPE, TERMINAL, NodeProcess
 from tests.e2e.conftest import PROGRAMS, read_line, start
 from tests.e2e.conftest import ask as ask_process
 from tests.support.capabilities import require
+from tests.support.close_watch import CloseWatch
 from tests.support.clusters import ask
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import LEASE_S, PYTHON, FaultLab, Mover, held
@@ -240,6 +241,24 @@ def test_mosctl_recover_does_not_wait_for_a_silent_host(rare: FaultLab) -> None:
             rare.host.link("up")
         chain.ends()
     rare.wait_for_map()
+
+
+def test_a_recovery_closes_no_file_that_the_job_is_writing(lab: FaultLab) -> None:
+    folder = lab.home.run(["mktemp", "-d"]).stdout.strip()
+    script = f"cd {folder}; exec 3>early; echo ready; read go; exec 4>late; echo open; read go; echo end >&4"
+    with CloseWatch(lab.home.path_of(folder)) as watch, start(lab.home, "sh", "-c", script) as job:
+        ask(lab.home, "migrate", pid=job.pid, to=2)
+        assert ask_process(job, "") == "open"
+        lab.home.wait_for(lambda: not outlook(lab.home, job.pid)["why_lost"], "a point")
+        lab.host.link("down")
+        try:
+            assert "goes on at home" in lab.home.run(["mosctl", "recover", str(job.pid)]).stdout
+        finally:
+            lab.host.link("up")
+        assert watch.closed() == []
+        assert ask_process(job, "") == ""
+        assert sorted(watch.closed(2)) == ["early", "late"]
+    lab.wait_for_map()
 
 
 def test_mosctl_recover_on_the_terminal_of_the_job_reports_once(rare: FaultLab) -> None:

@@ -25,6 +25,7 @@ from tests.e2e.placement.test_placed_jobs import (  # noqa: F401
     run_at_home,
     shell,
 )
+from tests.support.close_watch import CloseWatch
 from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
 from tests.support.placed_lab import processes_named
 
@@ -70,6 +71,16 @@ for line in sys.stdin:
 
 def new_directory(home: Node) -> str:
     return home.run(["mktemp", "-d"], user=USER).stdout.strip()
+
+
+def test_a_recall_closes_no_file_that_the_job_is_writing(home: Node) -> None:
+    folder = new_directory(home)
+    with CloseWatch(home.path_of(folder)) as watch, placed_shell(home) as job:
+        assert ask(job, f"exec 3>{folder}/out; echo half >&3; {WHERE}") == "away"
+        assert ask(job, f"cd /tmp; {RECALL}; {WHERE}") == "home"
+        assert watch.closed() == []
+        assert ask(job, f"echo whole >&3; exec 3>&-; echo $(cat {folder}/out)") == "half whole"
+        assert watch.closed() == ["out"]
 
 
 @pytest.mark.slow

@@ -71,7 +71,7 @@ class CompilerHandles:
         try:
             if job in self._ended:
                 raise OSError(errno.EBADF, "its job has ended")
-            fd = session.open_retrying(session.nodes.path(node_id), os.O_WRONLY | os.O_NONBLOCK)
+            fd = session.open_at_home(session.nodes.get(node_id).fd, os.O_WRONLY | os.O_NONBLOCK)
         except OSError as failure:
             fd, error = os.dup(node.fd if node.fd >= 0 else session.nodes.root.fd), failure.errno or errno.EIO
         self._add(handle, fd, node, job).late_error = error

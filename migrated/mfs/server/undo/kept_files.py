@@ -83,6 +83,13 @@ class KeptFiles:
                 if file.is_spoiled:
                     self._spoiled.add(job)
 
+    def reopen(self, file: ChangedFile, name: bytes, directory_fd: int) -> None:
+        """Hold the file by this name.  One that was found through home's mounts could not be linked there again."""
+        fd = self.open(name, directory_fd)
+        if os.path.sameopenfile(fd, file.fd):
+            os.dup2(fd, file.fd, inheritable=False)
+        self.close(fd)
+
     def poll(self) -> None:
         """Find out which files other processes have used."""
         for mark, is_writer in self._watch.used():

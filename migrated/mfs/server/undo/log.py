@@ -298,6 +298,7 @@ class UndoLog:
             self._check_closed_at_point(file)
             if not stat.S_ISLNK(status.st_mode):
                 file.check_own()
+            self._kept.reopen(file, name[1], self.directories[name[0]])
         return file
 
     def _check_closed_at_point(self, file: ChangedFile) -> None:

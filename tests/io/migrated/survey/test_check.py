@@ -266,17 +266,17 @@ def test_what_its_user_may_not_open_again_is_granted(tmp_path: Path) -> None:
     (tmp_path / "closed").mkdir(0o700)
     for name in ("closed/file", "private", "public"):
         (tmp_path / name).touch(0o600 if name == "private" else 0o644)
-    opened = "".join(f"os.open({str(tmp_path / name)!r}, os.O_RDWR)\n" for name in ("closed/file", "private", "public"))
+    opened = "".join(f"os.open({str(tmp_path / name)!r}, os.O_RDONLY)\n" for name in ("closed/file", "private"))
     dropped = "os.setgroups([]); os.setresgid(1000, 1000, 1000); os.setresuid(1000, 1000, 1000)"
     with program(opened + dropped) as pid:
         assert survey(pid).reasons == []
         grants = Grants.collect(list(uses_of(pid)), 1000, 1000, ())
     files = {name: os.stat(tmp_path / name) for name in ("closed/file", "private", "public")}
     keys = {name: (status.st_dev, status.st_ino) for name, status in files.items()}
-    assert grants.open_file(keys["private"], os.O_RDONLY) is None
-    assert grants.open_file(keys["private"], os.O_RDWR | os.O_TRUNC) is None
+    assert grants.open_file(keys["private"], os.O_RDWR) is None
+    assert grants.open_file(keys["private"], os.O_RDONLY | os.O_TRUNC) is None
     for name in ("closed/file", "private"):
-        descriptor = grants.open_file(keys[name], os.O_RDWR)
+        descriptor = grants.open_file(keys[name], os.O_RDONLY)
         assert descriptor is not None
         os.close(descriptor)
     closed = os.stat(tmp_path / "closed")
