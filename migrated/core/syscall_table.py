@@ -267,10 +267,17 @@ _IOCTL: Final = ByArgument(
 _AF_UNIX, _AF_INET, _AF_INET6, _AF_NETLINK, _SOCK_STREAM, _SOCK_DGRAM, _SOCK_TYPE = 1, 2, 10, 16, 1, 2, 0xF
 _SOL_IP, _SOL_SOCKET, _IPPROTO_TCP, _IPPROTO_UDP, _SOL_IPV6 = 0, 1, 6, 17, 41
 _OTHER_SOCKET: Final = Recall(Cause.NAMESPACE, "create a socket other than TCP, UDP or unix")
+_SOCK_SEQPACKET = 5
+UNIX_SOCKET: Final = ByArgument(
+    1,
+    {(_SOCK_STREAM, _SOCK_SEQPACKET): AFTER_VFORK},
+    Recall(Cause.NAMESPACE, "create a unix datagram socket, as for syslog(3)"),
+    mask=_SOCK_TYPE,
+)
 _SOCKET: Final = ByArgument(
     0,
     {
-        (_AF_UNIX,): AFTER_VFORK,
+        (_AF_UNIX,): UNIX_SOCKET,
         (_AF_INET, _AF_INET6): ByArgument(
             1,
             {
@@ -356,7 +363,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     39: ("getpid", ANYWHERE),
     40: ("sendfile", AT_HOME),
     41: ("socket", _SOCKET),
-    42: ("connect", AT_HOME),
+    42: ("connect", EMULATED),
     43: ("accept", AT_HOME),
     44: ("sendto", AT_HOME),
     45: ("recvfrom", AT_HOME),

@@ -104,6 +104,8 @@ class Call(IntEnum):
     GETITIMER = 36
     SETITIMER = 38
     GETPID = 39
+    SOCKET = 41
+    CONNECT = 42
     SOCKETPAIR = 53
     CLONE = 56
     VFORK = 58

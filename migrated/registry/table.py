@@ -24,6 +24,7 @@ from migrated.policies.mpi import MPI
 from migrated.resources.anonfd.kind import ANONYMOUS
 from migrated.resources.counters.kind import COUNTERS
 from migrated.resources.cputime.kind import CPU_TIME
+from migrated.resources.directories.kind import DIRECTORIES
 from migrated.resources.dormant.kind import DORMANT
 from migrated.resources.dormant_memory.kind import DORMANT_MEMORY
 from migrated.resources.files.kind import FILES
@@ -54,6 +55,7 @@ RESOURCES: Final = (
     UNIX,
     POOLS,
     FILES,
+    DIRECTORIES,
     IDENTITY,
     LOCKS,
     MAPPINGS,

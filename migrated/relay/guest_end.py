@@ -94,8 +94,7 @@ class GuestRelay:
             file = file_of_socket(int(self.identity.removeprefix("socket:[").removesuffix("]")))
             if sink is None:
                 return AnnouncedInput(file, lambda: False, lambda: False, answer)
-            is_filled = self.is_filled or (lambda: unsent_bytes(sink.fd) > 0)
-            return AnnouncedInput(file, is_filled, lambda: sink.fd < 0, answer)
+            return AnnouncedInput(file, lambda: unsent_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer)
         assert sink is not None
         if self.spec.is_terminal:
             slave = os.fstat(self.body_fd)
@@ -129,7 +128,7 @@ class GuestRelay:
         waiting = self.sink.unwritten()
         if self.spec.is_socket:
             in_kernel = self._peek_socket(pids)
-            self.withheld = in_kernel + waiting if self.spec.socket_type == socket.SOCK_DGRAM else waiting
+            self.withheld = waiting
             return in_kernel + waiting
         if not self.spec.is_terminal and self.sink.fd < 0:
             self._reopen_pipe(self.sink, pids)
@@ -149,7 +148,7 @@ class GuestRelay:
         if end is None:
             return b""
         with socket.socket(fileno=end) as sock:
-            return unread_in(sock, with_sender=self.spec.is_addressed)
+            return unread_in(sock)
 
     def _reopen_pipe(self, sink: Sink, pids: Iterable[int]) -> None:
         """Reopen a pipe that was closed at end of input, because it may still hold unread data."""

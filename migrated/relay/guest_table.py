@@ -167,10 +167,7 @@ class GuestRelays:
                 relay.peeked.report_read()
 
     async def wait_for_reads(self) -> None:
-        """Give the running body a moment to read the input that could not be put back at home.
-
-        That is the datagrams of named sockets, each of which carries its sender's address, and a pool's tasks.
-        """
+        """Give the running body a moment to read the tasks of its pool, which could not be put back at home."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 while any(map(_has_input_to_read, self)):

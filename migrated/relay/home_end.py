@@ -16,7 +16,6 @@ from migrated.probe.pipe_peers import OtherEnds
 from migrated.probe.relatives import only_waits_for
 from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.tree import PIPES
-from migrated.relay.datagram_ends import name_if_addressed
 from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
 from migrated.relay.packet_ends import PacketSource
 from migrated.relay.packet_pipes import packets_in
@@ -45,9 +44,7 @@ class HomeRelay:
     For a terminal, `is_captured`: it is neither the job's controlling terminal nor its standard error.  A launcher then
     collects the output from it as from a pipe, so it must get no notice and no line twice.
 
-    For sockets, `is_closed`: the body has closed it.  `place`: the directory and name to which it is bound (see
-    RelaySpec).  `address`: the destination of datagrams that carry their sender's name, either an abstract name or a
-    descriptor of a socket file, which the relay owns.
+    For sockets, `is_closed`: the body has closed it.  `listener`: the relay at which it has yet to be accepted.
     """
 
     number: int
@@ -62,8 +59,6 @@ class HomeRelay:
     sink: Sink | None = None
     is_closed: bool = False
     listener: int = -1
-    place: tuple[str, bytes] = ("", b"")
-    address: int | bytes = b""
     is_captured: bool = field(default=False, init=False)
     _copied: bytes = b""
     _readers: set[int] = field(default_factory=set)
@@ -80,9 +75,6 @@ class HomeRelay:
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1
-        if isinstance(self.address, int):
-            os.close(self.address)
-            self.address = b""
 
     def inspect_pipe(self, others: OtherEnds) -> None:
         """Work out how to relay this pipe or FIFO.  `others`: the processes outside the tree that have it open."""
@@ -121,8 +113,8 @@ class HomeRelay:
         spec = RelaySpec(self.number, key, self.descriptor.kind, self.inward, self.outward, self.packets, self.is_lent)
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
-            spec.directory, spec.name, spec.paths = self.place[0], self.name, self.paths
-            spec.is_shared = self.is_shared and not spec.listens and spec.socket_type != socket.SOCK_DGRAM
+            spec.name, spec.paths = self.own_name if spec.listens else b"", self.paths
+            spec.is_shared = self.is_shared and not spec.listens
             own, peer = spec.abstract = self._abstract_names()
             # Only a listener's name can belong to several sockets.
             spec.is_accepted = bool(own) and (not peer or sum(one.name == own for one in unix_sockets().values()) > 1)
@@ -201,13 +193,6 @@ class HomeRelay:
         return self.is_shared and self.descriptor.kind == "pipe"
 
     @property
-    def name(self) -> bytes:
-        """The name to which the body has bound a listener or an unconnected datagram socket (see RelaySpec)."""
-        if not self.is_socket:
-            return b""
-        return self.place[1] if listens(self.fd) else name_if_addressed(self.fd) and self.own_name
-
-    @property
     def paths(self) -> tuple[bytes, bytes]:
         """The local and peer paths of a connection (see RelaySpec).
 
@@ -219,7 +204,7 @@ class HomeRelay:
 
     def _abstract_names(self) -> tuple[bytes, bytes]:
         own, peer = (name if name.startswith(b"\0") else b"" for name in self._names())
-        return own, b"" if type_of(self.fd) == socket.SOCK_DGRAM else peer  # that name is its proxy's on the host
+        return own, peer
 
     def _names(self) -> tuple[bytes, bytes]:
         if self.is_socket:
@@ -229,9 +214,9 @@ class HomeRelay:
 
     @property
     def own_name(self) -> bytes:
-        """The body's name for a datagram socket.  If it was bound while away, its name at home may differ."""
+        """The name to which a socket is bound."""
         with socket_of(self.fd) as sock:
-            return self.place[1] or os.fsencode(sock.getsockname())
+            return os.fsencode(sock.getsockname())
 
     @property
     def key(self) -> str:

@@ -1,6 +1,6 @@
 """Relay ends for unix sockets, used at home and on the host.
 
-A stream is relayed as bytes.  Datagrams and packets keep their boundaries: each is one length-prefixed frame.  The
+A stream is relayed as bytes.  Packets keep their boundaries: each is one length-prefixed frame.  The
 flags of a socket are never changed, since other processes may share it.  For the same reason a socket at home is shut
 down only if the body has called shutdown(2), not if it has closed it.
 
@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import os
 import select
 import socket
 import struct
@@ -25,7 +24,6 @@ from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.sockets.state import polled
 from migrated.relay.descriptor_channel import (
     RIGHTS_BYTES,
-    Ancillary,
     DescriptorChannel,
     WithDescriptors,
     close_all,
@@ -49,8 +47,6 @@ class SocketSource(Source):
     `call_home` is called when passed descriptors are next in the queue.  They and all later data stay unread.
     With a `channel` they are forwarded instead.
     """
-
-    _with_sender = False
 
     def __init__(
         self,
@@ -110,7 +106,7 @@ class SocketSource(Source):
                 self.needs_home = True
                 self._call_home()
                 raise BlockingIOError
-            return read_socket(self._sock, most_bytes=count, with_sender=self._with_sender)
+            return read_socket(self._sock, most_bytes=count)
         except DescriptorsPassed:
             shut_down(self._sock, socket.SHUT_RDWR)
             return b""
@@ -126,7 +122,7 @@ class SocketSource(Source):
                 if before:
                     self._deliver(before)
             else:
-                data = read_socket(self._sock, with_sender=self._with_sender, fds=fds)
+                data = read_socket(self._sock, fds=fds)
             if fds:
                 try:
                     channel.send(fds)
@@ -206,15 +202,12 @@ class SocketSink(Sink):
         else:
             packet, size = first_packet(data)
             try:
-                self._send(packet, ancillary)
+                self._sock.sendmsg([packet], ancillary, socket.MSG_DONTWAIT)
             except OSError as error:
                 if error.errno != errno.EMSGSIZE:
                     raise  # an oversized packet is dropped, and the next one is sent
         close_all(fds)
         return size
-
-    def _send(self, packet: bytes, ancillary: Ancillary) -> None:
-        self._sock.sendmsg([packet], ancillary, socket.MSG_DONTWAIT)
 
     def _finish_if_done(self) -> None:
         if self._end_wanted and not self._buffer:
@@ -238,44 +231,35 @@ def read_socket(
     flags: int = 0,
     most_bytes: int = _READ_BYTES,
     *,
-    with_sender: bool = False,
     fds: list[int] | None = None,
 ) -> bytes:
     """Read the available bytes of a stream, or one framed packet; b"" at end of file.  Raises BlockingIOError.
 
-    With `with_sender`, a datagram is preceded by one length byte and the name of its sender.  Passed descriptors
-    are appended to `fds`; without that list they raise DescriptorsPassed.
+    Passed descriptors are appended to `fds`; without that list they raise DescriptorsPassed.
     """
     flags |= socket.MSG_DONTWAIT
     try:
         if sock.type == socket.SOCK_STREAM:
-            return _receive(sock, most_bytes, flags, fds)[0]
+            return _receive(sock, most_bytes, flags, fds)
         (waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4))
-        packet, sender = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags, fds)
-    except ConnectionError as error:  # its peer has gone without reading all
-        if sock.type == socket.SOCK_DGRAM:
-            raise BlockingIOError from error  # others may still write
+        packet = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags, fds)
+    except ConnectionError:  # its peer has gone without reading all
         return b""
-    if not (packet or fds) and sock.type == socket.SOCK_SEQPACKET and polled(sock, select.POLLRDHUP) & select.POLLRDHUP:
+    if not (packet or fds) and polled(sock, select.POLLRDHUP) & select.POLLRDHUP:
         return b""
-    if with_sender:
-        packet = bytes([len(sender)]) + sender + packet
     return _LENGTH.pack(len(packet)) + packet
 
 
-def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = False) -> bytes:
+def unread_in(sock: socket.socket) -> bytes:
     """All unread data of the socket, framed as by `read_socket`.
 
-    The data is only peeked at, because nothing can be put back into a socket that has been shut down.  Datagrams are
-    consumed unless `keep` is set, since the kernel lets an empty one be peeked at only once.  Raises DescriptorsPassed
-    if a datagram carries descriptors.
+    The data is only peeked at, because nothing can be put back into a socket that has been shut down.
     """
     parts = []
-    is_peeking = keep or sock.type != socket.SOCK_DGRAM
     before = sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET)
-    sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0 if is_peeking else -1)
+    sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0)
     try:
-        while part := read_socket(sock, socket.MSG_PEEK if is_peeking else 0, with_sender=with_sender):
+        while part := read_socket(sock, socket.MSG_PEEK):
             parts.append(part)
     except BlockingIOError:
         pass
@@ -351,15 +335,14 @@ def _read_stream(sock: socket.socket, count: int, fds: list[int]) -> tuple[bytes
     return bytes(before), b""
 
 
-def _receive(sock: socket.socket, count: int, flags: int, fds: list[int] | None) -> tuple[bytes, bytes]:
-    """Receive data and, for a datagram, the name of its sender."""
+def _receive(sock: socket.socket, count: int, flags: int, fds: list[int] | None) -> bytes:
     room = 0 if fds is None else RIGHTS_BYTES
-    data, ancillary, received_flags, sender = sock.recvmsg(count, room, flags | socket.MSG_CMSG_CLOEXEC)
+    data, ancillary, received_flags, _ = sock.recvmsg(count, room, flags | socket.MSG_CMSG_CLOEXEC)
     if fds is not None:
         fds += descriptors_in(ancillary)
-    if received_flags & socket.MSG_CTRUNC and (sock.type == socket.SOCK_DGRAM or not flags & socket.MSG_PEEK):
+    if received_flags & socket.MSG_CTRUNC and not flags & socket.MSG_PEEK:
         raise DescriptorsPassed
-    return data, os.fsencode(sender or b"")
+    return data
 
 
 def shut_down(sock: socket.socket, how: int) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from typing import TYPE_CHECKING, Literal
 
 import msgspec
@@ -29,9 +28,8 @@ class RelaySpec(msgspec.Struct):
     `is_lent`: when the body ends, what it has not read of this pipe is returned for other readers.
 
     Unix sockets: `socket_type` is a constant of the socket module, and `peer` is the peer's UID and GID.  `listens`
-    marks a listener, which the body bound to `name` in `directory`; `name` is b"" if it has lost its name.  A datagram
-    socket open to any sender has a `name` but no `directory`.  `paths`: a connection's own and peer address, b"" if
-    there is no path.  `abstract`: the same for abstract names.  `is_accepted`: the own one is a listener's name.
+    marks a listener, which is bound to the path `name`.  `paths`: a connection's own and peer address, b"" if there is
+    no path.  `abstract`: the same for abstract names.  `is_accepted`: the own one is a listener's name.
     `is_shared`: processes at home have the connection too, so a shutdown differs from a close.
 
     Pipes and FIFOs: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
@@ -48,7 +46,6 @@ class RelaySpec(msgspec.Struct):
     socket_type: int = 0
     peer: tuple[int, int] = (0, 0)
     listens: bool = False
-    directory: str = ""
     name: bytes = b""
     ahead: bytes = b""
     is_over: bool = False
@@ -72,8 +69,3 @@ class RelaySpec(msgspec.Struct):
     def is_fifo(self) -> bool:
         """Whether it is a named pipe."""
         return self.kind == "fifo"
-
-    @property
-    def is_addressed(self) -> bool:
-        """Whether this is a named datagram socket, whose datagrams each carry their sender's address."""
-        return self.socket_type == socket.SOCK_DGRAM and bool(self.name)

@@ -44,7 +44,6 @@ GROUPS = {
     "screens": "interactive programs and job control",
     "sockets": "socket pairs, listeners and descriptor passing",
     "unix": "unix sockets connected to processes at home",
-    "named": "unix datagram sockets with names",
     "network": "basic TCP and UDP",
     "internet": "TCP clients and servers, and IPv6",
     "streams": "TCP data in transit, and half-closed connections",

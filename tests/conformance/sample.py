@@ -33,7 +33,7 @@ _TOGETHER = (
 _ALONE = """
 senders/identity senders/answers pipes/waiting_data pipes/end_of_file lying/several_unread lying/sizes
 order/told_of_writes order/told_of_names transfers/pipe transfers/stream screens/job_control screens/stopped_job
-unix/closed_away named/bound_away named/nobody streams/last_words servers/chosen_ports servers/port_taken
+unix/closed_away streams/last_words servers/chosen_ports servers/port_taken
 options/set_away inherited/unused inherited/pair plumbing/left_over plumbing/only_looks rivals/read_in_turns
 rivals/seeks_by_one_offset rejoined/from_away rejoined/shared_lock exits/status exits/by_signal
 semaphores/counts semaphores/waits

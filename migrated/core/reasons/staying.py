@@ -225,24 +225,20 @@ class Why(Catalog):
     # Sockets.
     CONNECTING = "is making a connection", _MOMENT
     CONNECTIONS_UNSETTLED = "its connections do not settle", _MOMENT
-    ABOUT_TO_LISTEN = "is about to listen at a unix socket", _MOMENT
+    ABOUT_TO_LISTEN = (
+        "it has bound a unix socket, and does not listen at it yet",
+        "It can move once it listens or connects, or has closed that socket.",
+    )
     UNREADABLE_SOCKET = "it has a socket that may not be inspected", _CLOSE_SOCKET, "socket"
     UNSUPPORTED_SOCKET = "descriptor {fd} is a {kind}", _CLOSE
     PASSES_CREDENTIALS = "descriptor {fd} is a socket that tells who has sent something", _CLOSE
     INPUT_ON_DEMAND = "descriptor {fd} is shared input that a shim has forwarded since a recall", _CLOSE
     PEEK_OFFSET = "descriptor {fd} is a socket with SO_PEEK_OFF", _CLOSE
-    ABSTRACT_PEER = "descriptor {fd} is a datagram socket that is connected to an abstract name", _CLOSE
     ABSTRACT_SELF_CONNECTION = "descriptor {fd} is connected to itself by an abstract name", _CLOSE
     SOCKET_NAME_LOST = "descriptor {fd} is a unix socket that was renamed, or bound by way of .. or a link", _CLOSE
-    OWN_CONNECTION_REROUTED = "a connection that it has made with itself is being routed through home", _MOMENT
     UNREAD_SELF_CONNECTION = "it does not accept, or read, a connection that it has made with itself", _LATER
-    DATAGRAM_SELF_CONNECTION = "has a datagram socket with a name that is connected to one of its own", _CLOSE_SOCKET
-    DATAGRAM_NAME_TWICE = "has two datagram sockets of the same name", _CLOSE_SOCKET
-    DATAGRAM_NAME_TAKEN = "it has a datagram socket with a name that it cannot have at home", _CLOSE_SOCKET
-    DATAGRAM_CONNECTED = (
-        "it has connected a datagram socket that has a name, or one of its own with that",
-        _CLOSE_SOCKET,
-    )
+    UNIX_DATAGRAMS = "descriptor {fd} is a unix datagram socket, such as syslog(3) uses", _CLOSE
+    ABSTRACT_LISTENER = "descriptor {fd} listens at an abstract name", _CLOSE
     DESCRIPTOR_IN_FLIGHT = "a descriptor that was sent to one of its sockets is not received yet", _MOMENT
     SENT_DESCRIPTOR_IN_FLIGHT = "a descriptor that it has sent is not received yet", _MOMENT
     SHARES_PASSED_FILE = "a descriptor that it has sent or received is in flight, or another process has it too", _LATER
@@ -282,7 +278,6 @@ TRANSIENT: Final = frozenset(
         Why.NAME_CHANGED,
         Why.FILE_RENAMED,
         Why.COPY_GOT_OTHER_FILE,
-        Why.OWN_CONNECTION_REROUTED,
     )
 )
 """The codes of failures after which the same move is worth another attempt at once."""

@@ -16,7 +16,6 @@ from migrated.core import syscall_filter
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
 from migrated.core.syscall_table import (
-    AFTER_VFORK,
     ANYWHERE,
     AT_HOME,
     EMULATED,
@@ -24,6 +23,7 @@ from migrated.core.syscall_table import (
     RECALL,
     STATS_OPTION,
     TABLE,
+    UNIX_SOCKET,
     entry_for,
 )
 
@@ -33,7 +33,6 @@ PR_SET_NAME: Final = 15
 _F_GETLK, _F_SETLK, _F_SETLKW, _F_OFD_GETLK = 5, 6, 7, 36
 _MAP_SHARED, _PROT_READ = 1, 1
 _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x1000, 0x10000, 435
-_SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
 _O_NEW: Final = os.O_CREAT | os.O_EXCL
 
 
@@ -65,6 +64,10 @@ def _unless_flagged(name: str, flags: int, recall: Recall) -> Rule:
     return _narrowed(_RULES[name], ByArgument(0, {(0,): ANYWHERE}, recall, mask=flags))
 
 
+def _sockets(unix: Rule) -> Rule:
+    return ByArgument(0, {(_AF_UNIX,): unix}, _recall("use the network"))
+
+
 def _open(flags: int) -> Rule:
     """Intercept every open that could succeed on a FIFO of home.  `flags`: the number of that argument.
 
@@ -80,9 +83,6 @@ _LOCK_TEST: Final = _recall("ask which process holds a lock")
 _SYSTEM_V: Final = _recall("create or look up a System V object")
 _SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _precaution("create shared memory"))
 _SERVER: Final = _recall("give a socket a name")
-_SOCKET: Final = ByArgument(0, {(_AF_UNIX,): ANYWHERE}, _recall("use the network"))
-_DATAGRAMS: Final = _precaution("create datagram sockets")
-_PAIR: Final = ByArgument(1, {(_SOCK_DGRAM, _SOCK_RAW): _DATAGRAMS}, ANYWHERE, mask=_SOCK_TYPE)
 _PIDFD: Final = "open a pidfd"
 _CHANGED: Final[dict[str, Rule]] = {
     "open": _open(1),
@@ -102,14 +102,12 @@ _CHANGED: Final[dict[str, Rule]] = {
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
     "timer_create": _precaution("create a POSIX timer"),
     "prctl": _except("prctl", {(PR_SET_NAME,): EMULATED}),
-    "socket": _narrowed(_SOCKET, AFTER_VFORK),
-    "socketpair": _narrowed(_narrowed(_SOCKET, _PAIR), AFTER_VFORK),
+    "socket": _sockets(UNIX_SOCKET),
+    "socketpair": _sockets(UNIX_SOCKET),
     "bind": _SERVER,
     "listen": _SERVER,
-    "connect": EMULATED,
     "getsockname": EMULATED,
     "getpeername": EMULATED,
-    "sendto": ByArgument(5, {(0,): AT_HOME}, EMULATED),  # by the length of the address
 }
 _FORK: Final = _precaution("start a child process")
 _CHANGED_IF_CHILDLESS: Final[dict[str, Rule]] = {
@@ -124,7 +122,7 @@ _CHANGED_FOR_COMPILERS: Final[dict[str, Rule]] = {
     "clone3": ANYWHERE,  # its only use is posix_spawn(3)
     "pipe": ANYWHERE,  # GCC makes none between vfork and execve
     "pipe2": ANYWHERE,
-    "socket": _SOCKET,
+    "socket": _sockets(dataclasses.replace(UNIX_SOCKET, cases=dict.fromkeys(UNIX_SOCKET.cases, ANYWHERE))),
     # Every program that sets a locale maps gconv-modules.cache for reading.
     "mmap": ByArgument(3, {(_MAP_SHARED,): _SHARED_FILE}, _CHANGED["mmap"], mask=_MAP_SHARED_ANONYMOUS),
 }

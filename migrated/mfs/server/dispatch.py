@@ -298,8 +298,6 @@ class ServedConnection:
             if gained.node_id:
                 late += invalidate_pages(gained.node_id) if watch is None else watch.gained(gained.node_id)
             late += error_reply(gained.unique, gained.error) if gained.error else reply(gained.unique, gained.body)
-        for unique, entry in self.session.socket_files.take() if self.session.socket_files is not None else ():
-            late += reply(unique, entry)
         if late:
             self._amend_dir_leases()
             late += watch.take() if watch is not None else b""

@@ -17,8 +17,8 @@ from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at, pack_e
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.protocol.second_mounts import SecondMount
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_target
-from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession, checked_name
-from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
+from migrated.mfs.server.session import FuseOperation, ServerSession, checked_name
+from migrated.mfs.server.socket_files import DIRECTORY
 
 
 def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
@@ -26,8 +26,8 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
     nodes = session.nodes
     parent = nodes.get(header.nodeid)
     socket_files = session.socket_files
-    if socket_files is not None and socket_files.has(parent):
-        return session.entry(*socket_files.lookup(parent, name))
+    if socket_files is not None and parent is socket_files.directory:
+        raise OSError(errno.ENOENT, "the special directory is empty")
     if socket_files is not None and name == DIRECTORY and parent is nodes.root:
         return session.entry(*nodes.again(socket_files.directory))
     if session.kernel_directory is not None and parent is nodes.root and name == KERNEL_DIRECTORY.encode():
@@ -68,8 +68,6 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
         prefetch_target(session, node)
     elif node.kind == stat.S_IFREG and node.refs == 1 and session.dir_leases is not None:
         session.dir_leases.found(parent, (header.uid, header.gid), time.monotonic())
-    if socket_files is not None and node.kind == SOCKET and not socket_files.is_ready(header.unique, node, entry):
-        raise AnsweredLater
     return entry
 
 
@@ -101,11 +99,7 @@ def mknod(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = MKNOD_IN.unpack(body)
     name, _ = checked_name(body, MKNOD_IN.size)
     parent = session.nodes.get(header.nodeid)
-    if session.socket_files is not None and session.socket_files.has(parent):
-        return session.entry(*session.socket_files.made(parent, name))
     session.create_as(header, args.umask)
-    if session.socket_files is not None and args.mode & 0o170000 == SOCKET and len(name) <= BOUND_NAME_MAX:
-        return session.entry(*session.socket_files.bind(parent, name, args.mode))
     os.mknod(name, args.mode, os.makedev(*decode_dev(args.rdev)), dir_fd=parent.fd)
     return session.entry(*session.nodes.lookup(parent, name))
 

@@ -39,7 +39,7 @@ from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.shared_descriptions import SharedDescription
-from migrated.mfs.server.socket_files import SOCKET, SocketFiles
+from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.standing.leases import COMPILER_LEASE_S, LONG_LEASE_S, Leases, StandingLeases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
@@ -330,7 +330,7 @@ class ServerSession:
         is_passing |= slot is None and node.parent is not None and self.guards_names(node.parent)
         if self.lacks_watch(node):
             entry, attr, slot = (0, 0), (0, 0), None
-        elif is_passing or node.kind == SOCKET or node.key in self.uncached_names:  # a socket may be unbound
+        elif is_passing or node.key in self.uncached_names:
             entry, attr, slot = (0, 0), self._timeout, None
         elif node.is_inherited:
             entry = attr = 0, 0

@@ -9,12 +9,12 @@ import ctypes
 import socket
 import struct
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from migrated.linux.libc import libc
 
-_HEADER: Final = struct.Struct("=QI4x16xQQ8x")
-"""msg_name, msg_namelen, msg_control and msg_controllen."""
+_HEADER: Final = struct.Struct("=32xQQ8x")
+"""msg_control and msg_controllen."""
 _ENTRY_BYTES: Final = _HEADER.size + 8
 _CONTROL: Final = struct.Struct("=Qii")
 _IOVEC: Final = struct.Struct("=QQ")
@@ -24,28 +24,14 @@ _CONTROL_BYTES_MAX: Final = 1 << 20
 """More than the kernel accepts with any usual net.core.optmem_max."""
 
 
-class SentDescriptors(NamedTuple):
-    """The descriptors of one call.  `has_address`: a message with descriptors names its destination."""
-
-    fds: list[int]
-    has_address: bool
-
-
-def sent_descriptors(tid: int, address: int, messages: int | None) -> SentDescriptors:
+def sent_descriptors(tid: int, address: int, messages: int | None) -> list[int]:
     """Read the msghdr at `address`, or an array of that many mmsghdr.  What cannot be read passes nothing."""
-    fds, has_address = [], False
-    for name, name_bytes, control, control_bytes in _headers(tid, address, messages):
-        if control_bytes and (
-            found := list(_rights(read_memory(tid, control, min(control_bytes, _CONTROL_BYTES_MAX))))
-        ):
-            fds += found
-            has_address |= bool(name and name_bytes)
-    return SentDescriptors(fds, has_address)
-
-
-def names_destination(tid: int, address: int, messages: int | None) -> bool:
-    """Whether any message of the call has an address.  The arguments are those of `sent_descriptors`."""
-    return any(name and name_bytes for name, name_bytes, _, _ in _headers(tid, address, messages))
+    return [
+        fd
+        for control, control_bytes in _headers(tid, address, messages)
+        if control_bytes
+        for fd in _rights(read_memory(tid, control, min(control_bytes, _CONTROL_BYTES_MAX)))
+    ]
 
 
 def _headers(tid: int, address: int, messages: int | None) -> Iterator[tuple[int, ...]]:

@@ -183,8 +183,6 @@ def socket_reasons(pid: int, fd: int) -> list[Reason]:
 
 def kind_of(sock: socket.socket) -> str:
     """The name, for messages, of a kind of socket that `describe` does not support."""
-    if sock.family == socket.AF_UNIX:
-        return "datagram socket with a name"
     if sock.family in (socket.AF_INET, socket.AF_INET6):
         return "raw socket" if sock.type == socket.SOCK_RAW else f"socket of protocol {sock.proto}"
     name = sock.family.name if isinstance(sock.family, socket.AddressFamily) else f"family_{sock.family}"

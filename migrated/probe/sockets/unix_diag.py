@@ -6,10 +6,7 @@ Source of the layouts: include/uapi/linux/unix_diag.h and sock_diag.h.
 
 from __future__ import annotations
 
-import contextlib
-import os
 import socket
-import stat
 import struct
 import sys
 
@@ -77,19 +74,6 @@ def unix_sockets(asking: socket.socket | None = None) -> dict[int, UnixSocket]:
             return unix_sockets(own)
     request = _REQUEST.pack(socket.AF_UNIX, 0, 0, 0xFFFFFFFF, 0, _SHOW, 0, 0)
     return {found.inode: found for found in map(parse_socket, dump(asking, request))}
-
-
-def bind_location(pid: int, found: UnixSocket) -> tuple[str, bytes]:
-    """The working directory of `pid` and the socket's name; ("", b"") if that name no longer leads to the socket."""
-    if found.name.startswith(b"\0"):
-        return "", found.name
-    with contextlib.suppress(OSError):
-        directory = os.readlink(f"/proc/{pid}/cwd")
-        path = os.path.join(os.fsencode(directory), found.name)
-        status = os.stat(os.fsencode(f"/proc/{pid}/root") + path)
-        if found.name and stat.S_ISSOCK(status.st_mode) and status.st_ino & 0xFFFF_FFFF == found.file:
-            return directory, found.name
-    return "", b""
 
 
 def parse_socket(payload: bytes) -> UnixSocket:

@@ -161,7 +161,7 @@ def _used_by(call: InterceptedCall, watched: Collection[int]) -> Iterator[int]:
         yield from watched
     elif call.number in (uses.SENDMSG, uses.SENDMMSG):
         messages = call.words[2] & INT if call.number == uses.SENDMMSG else None
-        yield from sent_descriptors(call.tid, call.words[1], messages).fds
+        yield from sent_descriptors(call.tid, call.words[1], messages)
     elif call.number in uses.POLLS:
         array = read_memory(call.tid, call.words[0], min(call.words[1] & INT, _POLLED_MAX) * _POLLFD.size)
         yield from (fd for (fd,) in _POLLFD.iter_unpack(array[: len(array) - len(array) % _POLLFD.size]))

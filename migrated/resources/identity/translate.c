@@ -11,7 +11,7 @@
 
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
-enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, GETSOCKOPT = 55, SENDMMSG = 307 };
+enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
@@ -20,7 +20,7 @@ enum { FUSE_MAGIC = 0x65735546, ST_RDONLY = 1, ST_NOEXEC = 8 };
 enum { X_OK = 1, W_OK = 2, R_OK = 4, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYMLINK_NOFOLLOW = 0x100, O_NOFOLLOW = 0400000 };
 enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
 enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
-enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, SOL_SOCKET = 1, SO_DOMAIN = 39, AF_UNIX = 1 };
+enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, EALREADY = 114, EINPROGRESS = 115 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x5422, TCSETSF2 = 0x542D, SIGTTOU = 22 };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
@@ -164,16 +164,13 @@ static long unless_busy(const struct registers *variant, long busy) {
     return result == -busy ? -EINTR : result;
 }
 
-/* Only the connection of a unix socket is intercepted. It waits if the listener's backlog is full. */
+/* A blocking connect waits for a TCP peer, or if the backlog of a unix listener is full. */
 static long connect_again(const struct registers *asked) {
-    int domain = AF_UNIX, bytes = sizeof domain;
-    call(&(struct registers){GETSOCKOPT, asked->rdi, SOL_SOCKET, SO_DOMAIN, (long)&domain, (long)&bytes, 0, 0}, 0);
-    if (domain != AF_UNIX) return -EINTR;
     long flags = promptly(FCNTL, asked->rdi, F_GETFL, 0);
     promptly(FCNTL, asked->rdi, F_SETFL, flags | O_NONBLOCK);
     long result = unless_busy(asked, flags & O_NONBLOCK ? EINTR : EAGAIN);
     promptly(FCNTL, asked->rdi, F_SETFL, flags);
-    return result;
+    return !(flags & O_NONBLOCK) && (result == -EALREADY || result == -EINPROGRESS) ? -EINTR : result;
 }
 
 /* A call has failed with EINTR. Returns the result of repeating it, or -EINTR if it would have been waiting at home. */

@@ -14,8 +14,8 @@ from migrated.resources.unix.classify import (
     internal_sockets,
     known_sockets,
     lost_name_reasons,
-    name_reasons,
     sent_reasons,
+    unrelayed_reasons,
     with_external_sockets,
 )
 from migrated.resources.unix.details import has_abstract_name, relay_reasons
@@ -39,8 +39,13 @@ class UnixCheck(Check):
         return {pid: with_external_sockets(table, known, self._pairs) for pid, table in tables.items()}
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
+        reasons = unrelayed_reasons(entry, self._known)
         if entry.kind == "unix":
-            return unix_reasons(pid, entry.fd) + relay_reasons(pid, entry.fd) + sent_reasons(pid, entry, self._known)
+            reasons += (
+                unix_reasons(pid, entry.fd) + relay_reasons(pid, entry.fd) + sent_reasons(pid, entry, self._known)
+            )
+        if reasons or entry.kind == "unix":
+            return reasons
         if entry.kind != "socket" or entry.inode not in self._pairs:
             return None
         is_abstract = has_abstract_name(pid, entry.fd)
@@ -50,10 +55,7 @@ class UnixCheck(Check):
         return has_transient_socket(self.pids)
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
-        reasons = name_reasons([entry for one in tree for entry in one.descriptors], self._known)
-        return reasons + [
-            reason for one in (tree if self._known else ()) for reason in lost_name_reasons(one.facts.pid)
-        ]
+        return [reason for one in (tree if self._known else ()) for reason in lost_name_reasons(one.facts.pid)]
 
     def acquired_reasons(self, pid: int) -> list[Reason]:
         return lost_name_reasons(pid)

@@ -6,7 +6,6 @@ import contextlib
 import fcntl
 import os
 import socket
-from collections import Counter
 from pathlib import PurePath
 
 import msgspec
@@ -53,18 +52,18 @@ def with_external_sockets(table: list[Descriptor], known: dict[int, UnixSocket],
     ]
 
 
-def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> list[Reason]:
-    """Reasons to refuse named datagram sockets.
+def unrelayed_reasons(entry: Descriptor, known: dict[int, UnixSocket]) -> list[Reason]:
+    """A reason to refuse a socket for which no relay would be exact.
 
-    A relayed datagram identifies its sender by name only, so names must be unique in the tree.  And a connected socket
-    accepts datagrams only from its peer, so two sockets of the tree cannot be connected through two relays.
+    A relay could report an undeliverable datagram only after the call.  An abstract name is free once its socket is
+    closed, which home would learn late.
     """
-    own = {entry.inode for entry in descriptors if entry.kind == "unix"}
-    named = [known[inode] for inode in own if inode in known and _is_named(known[inode])]
-    if any(one.peer in own for one in named):
-        return [Why.DATAGRAM_SELF_CONNECTION()]
-    names = Counter(one.name for one in named)
-    return [Why.DATAGRAM_NAME_TWICE()] if any(count > 1 for count in names.values()) else []
+    one = known.get(entry.inode) if entry.kind in ("unix", "socket") else None
+    if one is not None and one.type == socket.SOCK_DGRAM:
+        return [Why.UNIX_DATAGRAMS(fd=entry.fd)]
+    if one is not None and one.listens and one.name.startswith(b"\0"):
+        return [Why.ABSTRACT_LISTENER(fd=entry.fd)]
+    return []
 
 
 def lost_name_reasons(pid: int) -> list[Reason]:

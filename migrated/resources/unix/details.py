@@ -66,8 +66,6 @@ def relay_reasons(pid: int, fd: int) -> list[Reason]:
     with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:  # closed meanwhile
         if sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET) >= 0:
             return [Why.PEEK_OFFSET(fd=fd)]
-        if sock.type == socket.SOCK_DGRAM and (_peer_name(sock) or b"").startswith(b"\0"):
-            return [Why.ABSTRACT_PEER(fd=fd)]
     return []
 
 

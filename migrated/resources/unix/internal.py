@@ -7,7 +7,6 @@ is left out, and the tree then returns as a local guest.  Sources: unix(7), unix
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import socket
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -21,7 +20,7 @@ from migrated.linux.netns import inside, open_current
 from migrated.linux.socket_options import read_options, set_options
 from migrated.probe.sockets.peek import peek_queue
 from migrated.probe.sockets.state import copy_socket
-from migrated.probe.sockets.unix_diag import OPEN_FILE, UnixSocket
+from migrated.probe.sockets.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.descriptor_channel import rights
 from migrated.relay.home_end import socket_of
@@ -81,22 +80,6 @@ def read_sockets(
     return found
 
 
-def read_bound_sockets(
-    files: Mapping[int, Iterable[OpenFile]], known: Mapping[int, UnixSocket]
-) -> list[InternalSocket]:
-    """As `read_sockets`, for those that are bound and neither listen nor are connected.  Raises OSError."""
-    holders = {file.inode: (pid, file) for pid, entries in files.items() for file in entries if file.kind == "socket"}
-    found = []
-    for inode, (pid, file) in holders.items():
-        if (one := known.get(inode)) is not None and one.is_about_to_listen:
-            with copy_socket(pid, file.fd) as sock:
-                found.append(spec := InternalSocket(file.link, None, one.type, [], 0, read_options(sock), one.name))
-                if not one.name.startswith(b"\0"):
-                    spec.file = os.fstat(bound := fcntl.ioctl(sock, OPEN_FILE)).st_ino
-                    os.close(bound)
-    return found
-
-
 def _send_again(sock: socket.socket, pid: int, peer_fd: int, datagrams: list[bytes]) -> None:
     """Renew the queue, because a later dump could not peek at the same empty datagrams."""
     with copy_socket(pid, peer_fd) as peer:
@@ -110,17 +93,9 @@ class RecreatedSockets:
     """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them.
 
     `directory`: a private directory to create.  A pair that holds descriptors stays empty until `pass_descriptors`.
-    `bound`: the sockets that home has bound for the body, by the inodes of their files.
     """
 
-    def __init__(
-        self,
-        sockets: Iterable[InternalSocket],
-        user: Credentials,
-        directory: Path,
-        bound: Mapping[int, socket.socket] | None = None,
-    ) -> None:
-        self._bound = bound or {}
+    def __init__(self, sockets: Iterable[InternalSocket], user: Credentials, directory: Path) -> None:
         self._held = contextlib.ExitStack()
         self._names = UnreachableNames(directory)
         self._held.callback(self._names.close)
@@ -158,14 +133,8 @@ class RecreatedSockets:
         self._held.close()
 
     def _make_unconnected(self, one: InternalSocket, user: Credentials) -> None:
-        if not one.file:
-            with acting_as(user):
-                sock = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
-            self._names.give(sock, one.name)
-        elif (bound := self._bound.get(one.file)) is not None and bound.type == one.type:
-            sock = self._held.enter_context(bound.dup())
-        else:
-            return
+        with acting_as(user):
+            sock = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
         _set(sock, one)
         self._sockets[one.link] = sock
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import socket
 from collections.abc import Callable
@@ -10,7 +11,7 @@ from collections.abc import Callable
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
 from migrated.linux.syscalls import set_file_user
-from migrated.relay.datagram_ends import address_of, sendto_address
+from migrated.probe.sockets.unix_diag import OPEN_FILE
 from migrated.relay.ends import Post, Source
 from migrated.relay.read_on_demand import OnDemand
 
@@ -20,12 +21,11 @@ BACKLOG_PAUSE_S = 0.01
 def connect_to(listener: socket.socket, client: Credentials) -> socket.socket:
     """Repeat a connection that `client` was permitted to make.  Raises OSError; BlockingIOError if it must wait."""
     with contextlib.ExitStack() as always, contextlib.ExitStack() as on_error:
-        if isinstance(address := address_of(listener), int):
-            always.callback(os.close, address)
+        always.callback(os.close, file := fcntl.ioctl(listener, OPEN_FILE))  # works even if it was renamed or deleted
         with acting_as(client):
             sock = on_error.enter_context(socket.socket(socket.AF_UNIX, listener.type | socket.SOCK_NONBLOCK))
             set_file_user(0)
-            sock.connect(sendto_address(address))
+            sock.connect(f"/proc/self/fd/{file}")
         on_error.pop_all()
         return sock
 

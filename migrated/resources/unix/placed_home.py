@@ -13,15 +13,14 @@ from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placed_home import PlacerSide, refusal_of
 from migrated.resources.unix.check import UnixCheck
+from migrated.resources.unix.connect_home import connect_for_body
 from migrated.resources.unix.home_side import HomeUnix
-from migrated.resources.unix.messages import ConnectionAccepted, NameServiceConnected
+from migrated.resources.unix.messages import ConnectReply, ConnectRequest
 from migrated.wire.messages import Message, Prepare
 from migrated.wire.relay_spec import FIRST_NEW
 
 
 class PlacerUnix(PlacerSide, HomeUnix):
-    handles = (*HomeUnix.handles, NameServiceConnected)
-
     def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         pid = self.home.pid
         if not (sockets := [entry for entry in descriptors if entry.kind == "socket"]):
@@ -45,9 +44,12 @@ class PlacerUnix(PlacerSide, HomeUnix):
         self._sockets.attach()
         yield
 
+    def resume(self) -> None:
+        """It has no listener, and its requests need no deputy."""
+
     def handle(self, message: Message, session: Session) -> None:
-        if isinstance(message, NameServiceConnected):
-            self._sockets.connect_name_service(message, self.home.user)
+        if isinstance(message, ConnectRequest):
+            connect_for_body(self.home, self._sockets, message, has_deputies=False)
         else:
             super().handle(message, session)
 
@@ -60,7 +62,7 @@ class PlacerUnix(PlacerSide, HomeUnix):
 
 def _is_of_lookup(message: Message) -> bool:
     """The only relays that a placed job adds lead to name services."""
-    kinds = NameServiceConnected, ConnectionAccepted, Data, EndOfInput, Broken, Closed
+    kinds = ConnectRequest, ConnectReply, Data, EndOfInput, Broken, Closed
     return isinstance(message, kinds) and message.relay >= FIRST_NEW
 
 

@@ -1,4 +1,4 @@
-"""Unix sockets in a restore in place: relayed ones get the body's options and datagrams, internal ones are new."""
+"""Unix sockets in a restore in place: relayed ones get the body's options, internal ones are new."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ from migrated.relay.home_end import socket_of
 from migrated.relay.messages import SocketOptions
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
-from migrated.resources.interface.return_side import GracePeriod, ProcessReturn, Return, ReturnSide
-from migrated.resources.unix.datagram_return import fits, put_back
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.unix.in_flight import recreate
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
@@ -29,7 +28,6 @@ from migrated.resources.unix.unread_return import (
     join_unaccepted,
     joining,
     replace_socket,
-    replacement_notice,
 )
 from migrated.wire.messages import BadMessage
 from omprotocol.reason import Reason
@@ -38,20 +36,10 @@ _log = logging.getLogger(__name__)
 
 
 class ReturningUnix(ReturnSide):
-    def __init__(
-        self,
-        home: Home,
-        back: Return,
-        departed: Mapping[int, list[Option]],
-        bound: Mapping[int, socket.socket],
-        reading: GracePeriod,
-    ) -> None:
-        """`departed`: by relay, the options that its socket had when the tree left.  `bound`: see RecreatedSockets.
-
-        `reading`: for the datagrams that cannot be put back into a named socket.
-        """
+    def __init__(self, home: Home, back: Return, departed: Mapping[int, list[Option]]) -> None:
+        """`departed`: by relay, the options that its socket had when the tree left."""
         super().__init__(home, back)
-        self._departed, self._bound, self._reading = departed, bound, reading
+        self._departed = departed
         links = back.captured.links
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
@@ -59,7 +47,7 @@ class ReturningUnix(ReturnSide):
         self._unread = {
             link: data
             for link, data in unread.items()
-            if data and can_join(self._relays[link], is_last_way=back.is_last_way, is_overdue=reading.is_over)
+            if data and can_join(self._relays[link], is_last_way=back.is_last_way)
         }
         """By link: the unread data of each socket that is replaced."""
         replaced = {self._relays[link].number for link in self._unread}
@@ -72,10 +60,8 @@ class ReturningUnix(ReturnSide):
         self._tree: Sequence[ProcessReturn] = ()
 
     def reasons(self) -> list[Reason]:
-        relays, unread = self._others, self.back.captured.unread
-        full = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in relays)
-        if full:
-            self._reading.note_failure()
+        unread = self.back.captured.unread
+        full = sum(relay.is_socket and bool(unread.get(relay.number) or relay.front) for relay in self._others)
         return [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
@@ -83,14 +69,10 @@ class ReturningUnix(ReturnSide):
         if any(file.shared is not None and file.shared not in held for file in self._passed):
             raise BadMessage("a descriptor in flight is not the tree's")
         user, names = self.home.user, self.home.work_dir / "names"
-        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names, self._bound)
-        if lost := [link for link in self._internal.unaccepted_sockets if link not in self._recreated]:
-            raise NotInPlace(self.home.pid, [WhyNotBack.UNACCEPTED(count=len(lost))])
+        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names)
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
-            self._pairs[link] = replace_socket(self._relays[link], link, data, options, user, names)
-            if name := self._relays[link].name:
-                self.back.notices.append(replacement_notice(name))
+            self._pairs[link] = replace_socket(self._relays[link], link, data, options, names)
         for process, file in ((one, file) for one in tree for file in one.files if file.link in self._pairs):
             if (end := self._pairs[file.link].end_of(file)) is None:
                 raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
@@ -113,12 +95,8 @@ class ReturningUnix(ReturnSide):
         return fd
 
     def requeue(self) -> None:
-        if not put_back(self._others, self.back.captured.unread, self.home.work_dir / "names"):
-            self._reading.note_failure()
-            raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
         for link, pair in self._pairs.items():
-            if not self._relays[link].name:
-                copy_shutdown(self._relays[link], pair)
+            copy_shutdown(self._relays[link], pair)
         # Last, because a relay cannot read a socket that has SO_PASSCRED or SO_PEEK_OFF.
         for link, options in self.back.captured.section(SocketOptions).options.items():
             if (relay := self._relays.get(link)) is not None and relay.fd >= 0 and link not in self._pairs:
@@ -145,12 +123,9 @@ class ReturningUnix(ReturnSide):
 
     def _join_connections(self) -> None:
         for link, pair in self._pairs.items():
-            self.home.linger(joining(self._relays[link], link, self._unread[link], pair, self.home.user))
+            self.home.linger(joining(self._relays[link], link, pair, self.home.user))
         for relay in (relay for relay in self._others if relay.is_waiting):
             self._call_listener(socket_of(relay.fd), relay.listener)
-        for link, listener in self._internal.unaccepted_sockets.items():
-            assert self._recreated is not None
-            self._call_listener(self._recreated.copy_of(link), listener)
 
     def _call_listener(self, accepted: socket.socket, number: int) -> None:
         if (listener := self.home.relays.find(number)) is not None and listener.fd >= 0:

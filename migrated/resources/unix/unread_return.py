@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import secrets
 import select
 import socket
 from collections.abc import Awaitable, Callable
@@ -18,67 +17,34 @@ from pathlib import Path
 from migrated.linux.credentials import Credentials
 from migrated.linux.socket_options import Option
 from migrated.probe.sockets.state import polled
-from migrated.relay.datagram_ends import AddressedSource, SharedAddressedSource, address_of, split_sender
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay, peer_of, socket_of, type_of
 from migrated.relay.joins import forward, join_while_held, peer_user
 from migrated.relay.packet_framing import unframed
 from migrated.relay.socket_ends import enlarge_send_buffer
-from migrated.resources.unix.datagram_return import feed_datagrams
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, connect_to
 from migrated.resources.unix.messages import InternalSocket
-from migrated.resources.unix.unreachable_names import can_bind
 
 _BACKLOG_TRIES = 6000
 """About a minute.  The wait must end, because it keeps open a listener that the process may have closed."""
 SHIM_END = "the shim's end"
 
 
-def can_join(relay: HomeRelay, *, is_last_way: bool, is_overdue: bool) -> bool:
-    """Whether the shim is to read this socket on behalf of a process at home.
-
-    `is_overdue`: attempts to put datagrams back into a named socket have failed.
-    """
-    if not relay.is_socket or relay.fd < 0:
-        return False
-    return is_exclusive_stream(relay) or (is_last_way and (is_overdue or not relay.name))
+def can_join(relay: HomeRelay, *, is_last_way: bool) -> bool:
+    """Whether the shim is to read this socket on behalf of a process at home."""
+    return relay.is_socket and relay.fd >= 0 and (is_last_way or not relay.is_shared)
 
 
-def is_exclusive_stream(relay: HomeRelay) -> bool:
-    """Whether the connection ends with the process's descriptor, so that a join can simply follow it."""
-    return not relay.is_shared and type_of(relay.fd) != socket.SOCK_DGRAM
-
-
-def replace_socket(
-    relay: HomeRelay, link: str, unread: bytes, options: list[Option], user: Credentials, names: Path
-) -> RecreatedSockets:
-    """A connection to replace that of `relay`.  Its end `link` holds `unread`; the other is SHIM_END.
-
-    For a named datagram socket it is a single one, and empty.  The old one keeps an abstract name.
-    """
-    if relay.name:
-        name = relay.name if can_bind(relay.name) else b"\0" + secrets.token_hex(8).encode()
-        return RecreatedSockets([InternalSocket(link, None, socket.SOCK_DGRAM, [], 0, options, name)], user, names)
+def replace_socket(relay: HomeRelay, link: str, unread: bytes, options: list[Option], names: Path) -> RecreatedSockets:
+    """A connection to replace that of `relay`.  Its end `link` holds `unread`; the other is SHIM_END."""
     (own, peer), kind = relay.paths, type_of(relay.fd)
     parts = [unread] if kind == socket.SOCK_STREAM else unframed(unread)
-    if isinstance(relay.source, AddressedSource | SharedAddressedSource):  # it was connected while away
-        parts = [split_sender(part)[1] for part in parts]
     ends = (
         InternalSocket(link, SHIM_END, kind, parts, 0, options, own),
         InternalSocket(SHIM_END, link, kind, [], 0, [], peer),
     )
-    return RecreatedSockets(ends, user if kind == socket.SOCK_DGRAM else Credentials(*peer_of(relay.fd)), names)
-
-
-def replacement_notice(name: bytes) -> str:
-    """What `replace_socket` means for the user of a datagram socket with this name."""
-    shown = name.replace(b"\0", b"@").decode(errors="replace")
-    lost = "" if can_bind(name) else "has another name and "
-    return (
-        f"its datagram socket {shown} could not take back its unread input. The new one {lost}cannot answer clients"
-        " that are connected to the old one; restart the program if it has to"
-    )
+    return RecreatedSockets(ends, Credentials(*peer_of(relay.fd)), names)
 
 
 def copy_shutdown(relay: HomeRelay, pair: RecreatedSockets) -> None:
@@ -103,17 +69,13 @@ async def join(old: socket.socket, new: socket.socket, user: Credentials) -> Non
         await asyncio.gather(_forward(old, new, peer_user(old)), _forward(new, old, user))
 
 
-def joining(
-    relay: HomeRelay, link: str, unread: bytes, made: RecreatedSockets, user: Credentials
-) -> Callable[[], Awaitable[None]]:
+def joining(relay: HomeRelay, link: str, made: RecreatedSockets, user: Credentials) -> Callable[[], Awaitable[None]]:
     """The task that forwards between the socket of `relay` and the result of `replace_socket`."""
     old = socket_of(relay.fd)
-    if is_exclusive_stream(relay):
+    if not relay.is_shared:
         return partial(join, old, made.copy_of(SHIM_END), user)
     with made.copy_of(link) as given:
         holders = Holders(given.fileno(), is_on_demand=relay.is_shared)
-        if SHIM_END not in made:
-            return partial(feed_datagrams, old, address_of(given), unframed(unread), holders)
     if (new := made.copy_of(SHIM_END)).type != socket.SOCK_STREAM:
         enlarge_send_buffer(new)
     return partial(join_while_held, old, new, made.copy_of(link), user, holders)

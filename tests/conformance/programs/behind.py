@@ -39,16 +39,6 @@ def listening() -> None:
     with_children("sockets", "unix_listening")
 
 
-@row("it is called where it begins to listen, also by an abstract name")
-def begins_to_listen() -> None:
-    with_children("sockets", "unix_listening_away")
-
-
-@row("abstract names for datagrams are home's", "forks")
-def abstract_names() -> None:
-    with_children("named", "taken")
-
-
 @row("with a lock that it has taken there, it goes away again when it has given that back")
 def locked() -> None:
     children = []

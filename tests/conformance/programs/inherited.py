@@ -36,7 +36,7 @@ def say_and_hear(home: socket.socket, away: socket.socket, number: int) -> None:
 def two_servers() -> tuple[socket.socket, socket.socket, socket.socket, socket.socket]:
     """A TCP listener, a unix listener, and both ends of a connection to the former, the client's end first."""
     server, named = socket.create_server(("127.0.0.1", 0)), socket.socket(socket.AF_UNIX)
-    named.bind(f"\0inherited-{os.getpid()}")
+    named.bind("inherited")
     named.listen()
     calling = socket.create_connection(server.getsockname())
     return server, named, calling, server.accept()[0]

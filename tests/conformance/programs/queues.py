@@ -277,9 +277,10 @@ def events_away() -> None:
         made.append((watcher, counter, reader, writer))
 
 
-def with_empty_ones(kind: int) -> None:
+@row("empty packets among those that wait in a pair of its own")
+def empty_packets() -> None:
     queues = [[b"", b"a", b"", b"", b"bc", b""], [b""]]
-    pairs = [socket.socketpair(socket.AF_UNIX, kind | socket.SOCK_NONBLOCK) for _ in queues]
+    pairs = [socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) for _ in queues]
     while calm():
         for (sender, _), queue in zip(pairs, queues, strict=True):
             for packet in queue:
@@ -288,16 +289,6 @@ def with_empty_ones(kind: int) -> None:
         for (_, reader), queue in zip(pairs, queues, strict=True):
             equal([reader.recv(10) for _ in queue], queue)
             equal(select.select([reader], [], [], 0)[0], [])
-
-
-@row("empty datagrams among those that wait in a pair of its own")
-def empty_datagrams() -> None:
-    with_empty_ones(socket.SOCK_DGRAM)
-
-
-@row("the same for packets")
-def empty_packets() -> None:
-    with_empty_ones(socket.SOCK_SEQPACKET)
 
 
 if __name__ == "__main__":

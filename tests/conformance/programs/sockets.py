@@ -34,16 +34,13 @@ def pair() -> None:
         equal(left.recv(100), b"to the left")
 
 
-@row("socketpairs of datagrams and packets of its own")
-def datagram_pair() -> None:
-    pairs = [socket.socketpair(socket.AF_UNIX, kind) for kind in (socket.SOCK_DGRAM, socket.SOCK_SEQPACKET)]
+@row("a socketpair for packets of its own")
+def packet_pair() -> None:
+    left, right = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     while calm():
-        for left, _ in pairs:
-            left.send(b"one"), left.send(b"two")
+        left.send(b"one"), left.send(b"two")
         step()
-        for _, right in pairs:
-            equal(right.recv(100), b"one")
-            equal(right.recv(100), b"two")
+        equal((right.recv(100), right.recv(100)), (b"one", b"two"))
 
 
 @row("socketpairs made at every place, kept to the next")
@@ -195,22 +192,33 @@ def unix_listening() -> None:
         equal(server.getsockname(), "server")
 
 
-@row("listening unix sockets made while away, with names in files and without, kept to the next place")
+@row("listening unix sockets made at every place, kept to the next place")
 def unix_listening_away() -> None:
     command = "python3 -c \"import socket;s=socket.socket(socket.AF_UNIX);s.connect('PATH');s.send(b'hi')\""
     servers = {}
     for turn in turns():
-        for name in (f"server-{turn}", f"\0server-{os.getpid()}-{turn}"):
-            servers[name] = unix_server(name, socket.SOCK_STREAM)
-            servers[name].settimeout(20)
+        servers[f"server-{turn}"] = server = unix_server(f"server-{turn}", socket.SOCK_STREAM)
+        server.settimeout(20)
         for name, server in servers.items():
-            say("during " + command.replace("PATH", name.replace("\0", "\\0")))
+            say("during " + command.replace("PATH", name))
             end, _ = server.accept()
             equal(end.recv(10), b"hi")
             end.close()
             with socket.socket(socket.AF_UNIX) as calling:
                 calling.connect(server.getsockname())
                 server.accept()[0].close()
+
+
+@row("a unix socket was bound to a relative path and then renamed")
+def renamed_relative() -> None:
+    server = socket.socket(socket.AF_UNIX)
+    server.bind("before")
+    server.listen()
+    os.rename("before", "after")
+    for _ in turns():
+        with socket.socket(socket.AF_UNIX) as call:
+            call.connect("after")
+            server.accept()[0].close()
 
 
 @row("a unix server that answers and hangs up at once is heard", "forks")

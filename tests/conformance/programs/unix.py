@@ -74,7 +74,10 @@ def echo(home: socket.socket) -> None:
         home.send(data)
 
 
-def packets(kind: int, sizes: tuple[int, ...]) -> None:
+@row("packets (SOCK_SEQPACKET) keep their boundaries, also those on their way", "forks")
+def seqpackets() -> None:
+    sizes = 3, 50000, 1
+
     def mover(away: socket.socket) -> None:
         while calm():
             for size in sizes:
@@ -84,17 +87,7 @@ def packets(kind: int, sizes: tuple[int, ...]) -> None:
                 equal(away.recv(100000), b"x" * size)
         away.send(b"end")
 
-    with_pair(mover, echo, kind)
-
-
-@row("datagrams keep their boundaries, also those on their way", "forks")
-def datagrams() -> None:
-    packets(socket.SOCK_DGRAM, (3, 0, 50000, 1))
-
-
-@row("packets (SOCK_SEQPACKET) keep their boundaries, also those on their way", "forks")
-def seqpackets() -> None:
-    packets(socket.SOCK_SEQPACKET, (3, 50000, 1))
+    with_pair(mover, echo, socket.SOCK_SEQPACKET)
 
 
 @row("data lying in a socket before the move are read after it", "forks")
@@ -263,7 +256,7 @@ def readiness() -> None:
 
 @row("sockets that are merely open")
 def idle() -> None:
-    kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+    kinds = (socket.SOCK_STREAM, socket.SOCK_SEQPACKET)
     sockets = [socket.socket(socket.AF_UNIX, kind) for kind in kinds]
     while step():
         for sock, kind in zip(sockets, kinds, strict=True):
@@ -273,8 +266,7 @@ def idle() -> None:
 def served(path: str, kind: socket.SocketKind) -> socket.socket:
     server = socket.socket(socket.AF_UNIX, kind)
     server.bind(path)
-    if kind != socket.SOCK_DGRAM:
-        server.listen()
+    server.listen()
     return server
 
 
@@ -356,36 +348,6 @@ def called_everywhere() -> None:
                     return
                 else:
                     calling.sendall(data)
-
-    with_peer(mover, peer)
-
-
-@row("datagrams to a log at home, which learns their sender, from sockets made at every place", "forks")
-def logs_everywhere() -> None:
-    log = served("log", socket.SOCK_DGRAM)
-    log.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-
-    def mover() -> None:
-        log.close()
-        sockets: list[socket.socket] = []
-        for _ in turns():
-            sockets.append(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
-            sockets[-1].connect("log")
-            for number, sock in enumerate(sockets):
-                sock.send(b"%d %d" % (os.getpid(), number))
-        sockets[-1].send(b"end")
-
-    def peer() -> None:
-        heard = []
-        while True:
-            data, told, _, _ = log.recvmsg(100, 100)
-            if data == b"end":
-                break
-            sender, number = map(int, data.split())
-            heard.append(number)
-            equal(struct.unpack("3i", told[0][2]), (sender, os.getuid(), os.getgid()), "the sender")
-        turns = next(n for n in range(9) if n * (n + 1) // 2 == len(heard))
-        equal(sorted(heard), sorted(number for turn in range(turns) for number in range(turn + 1)), "what is logged")
 
     with_peer(mover, peer)
 

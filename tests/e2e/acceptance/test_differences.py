@@ -212,15 +212,14 @@ CASES = {
         "(device := os.fstat(ends[1]).st_rdev)",
         "os.fstat(ends[1]).st_rdev == device",
     ],
-    "peer-pid": ["0", "(s := socket.socket(socket.AF_UNIX)).connect('/tmp/peer') or int(s.recv(99)) == os.getpid()"],
+    "peer-pid": [
+        "(ends := socket.socketpair())",
+        "$ migrate PID home",
+        "struct.unpack('3i', ends[0].getsockopt(1, socket.SO_PEERCRED, 12))[0] == os.getpid()",
+    ],
     "socket-name": [
         "(s := socket.socket(socket.AF_UNIX)).bind(name := '/tmp/..' + path), s.connect('/tmp/peer'), s.recv(99)",
         "s.getsockname() == name",
-    ],
-    "abstract-address": [
-        "parent (s := socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)).bind('\\0' + path), s",
-        "0",
-        "not socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).connect_ex('\\0' + path)",
     ],
     "port-after-bind": [
         "0",
@@ -287,6 +286,7 @@ PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
 """These start on the host instead of moving."""
 NOT_AWAY_AT_THE_END = {
     "vfork-pid",
+    "peer-pid",
     "all-processors",
     "lost-time",
     "killed-children",

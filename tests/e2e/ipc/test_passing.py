@@ -33,7 +33,7 @@ def _end(process: NodeProcess) -> None:
     assert process.wait() == 0
 
 
-@pytest.mark.parametrize(("kind", "word"), [("STREAM", "call"), ("SEQPACKET", "send"), ("DGRAM", "call")])
+@pytest.mark.parametrize(("kind", "word"), [("STREAM", "call"), ("SEQPACKET", "send")])
 def test_a_process_away_comes_home_to_pass_a_descriptor(home: Node, kind: str, word: str) -> None:
     with start(home, PYTHON, "/tmp/passer.py", kind, user="om") as parent:
         child = read_line(parent)

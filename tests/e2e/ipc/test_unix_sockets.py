@@ -9,6 +9,7 @@ from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
+NAMESPACE = "os.readlink('/proc/self/ns/net')"
 CALL = """
 import socket, sys
 calling = socket.socket(socket.AF_UNIX)
@@ -27,24 +28,40 @@ def test_streams_logs_and_commands_reach_home_from_every_node(home: Node) -> Non
         assert ask(client, "call before") == "called"
         migrate(home, client, 2, "om")
         migrate(home, client, "home", "om")
-        # A local guest, since asyncio has a socketpair.  Connections that it makes now must not keep it from moving.
         assert ask(client, "serve") == "serves"
-        assert ask(client, "log at-home") == "logged"
-        assert read_line(server) == "1000: <11>at-home"
         for place in (2, 3, "home", 2, "home"):
             migrate(home, client, place, "om")
             assert ask(client, f"call at-{place}") == "called"
             for name in ("before", f"at-{place}"):
                 assert ask(client, f"say {name} {name}") == name.upper()
             assert home.run([PYTHON, "-c", CALL, path + ".own"]).stdout == "HELLO\n"
-            assert ask(client, f"log at-{place}") == "logged"
-            assert read_line(server) == f"1000: <11>at-{place}"
-            assert ask(client, f"logger from-{place}") == "0"
-            assert read_line(server).endswith(f"from-{place}")
+        migrate(home, client, 2, "om")
+        assert ask(client, "logger from-away") == "0"
+        assert read_line(server).endswith("from-away")
         assert client.stdin is not None
         client.stdin.close()
         assert client.wait() == 0
         assert read_line(server) == "hung up"
+
+
+def test_a_connect_away_has_the_outcome_and_the_pid_that_it_has_at_home(home: Node) -> None:
+    with (
+        start(home, PYTHON, "/tmp/evaluator.py", user="om") as server,
+        start(home, PYTHON, "/tmp/evaluator.py", user="om") as client,
+    ):
+        migrate(home, client, 2)
+        away = ask(client, NAMESPACE)
+        for kind, name in (("STREAM", "/tmp/outcome"), ("STREAM", "\0outcome"), ("SEQPACKET", "/tmp/outcome-packets")):
+            new = f"s = socket.socket(socket.AF_UNIX, socket.SOCK_{kind})"
+            ask(server, f"{new}; s.bind({name!r})")
+            assert ask(client, f"{new}; s.connect({name!r})") == "[Errno 111] Connection refused"
+            ask(server, "s.listen()")
+            assert (
+                ask(client, f"s.connect({name!r}); s.send(b'hi'); os.fsdecode(s.getpeername()) == {name!r}") == "True"
+            )
+            peer = "(one := s.accept()[0]).recv(9), struct.unpack('3i', one.getsockopt(1, socket.SO_PEERCRED, 12))[0]"
+            assert ask(server, peer) == f"(b'hi', {client.pid})"
+        assert ask(client, NAMESPACE) == away
 
 
 def test_no_connection_is_refused_because_the_client_is_moved(home: Node) -> None:

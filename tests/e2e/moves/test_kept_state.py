@@ -62,9 +62,9 @@ def test_a_restartable_sequence_is_aborted_by_every_move(home: Node, tmp_path: P
         assert read_line(process) == "0"
 
 
-def test_a_named_datagram_socket_connected_within_the_tree_is_refused(home: Node) -> None:
+def test_a_unix_datagram_socket_is_refused(home: Node) -> None:
     with holder(home, "datagrams") as process:
-        assert "connected to one of its own" in refusal_before_the_offer(home, process)
+        assert "is a unix datagram socket" in refusal_before_the_offer(home, process)
         assert ask(process, "report") == "x"
 
 

@@ -1,4 +1,4 @@
-"""Passes descriptors to and from a parent that stays at home.  passer.py STREAM|DGRAM|SEQPACKET
+"""Passes descriptors to and from a parent that stays at home.  passer.py STREAM|SEQPACKET
 
 The child prints its PID, and then obeys one command per line.  After "settle" it has a child of its own.
 """
@@ -14,12 +14,12 @@ children = []
 PATH = f"/tmp/passer-{os.getpid()}"
 
 
-def send_pipe(sock, *address):
+def send_pipe(sock):
     """Send a header without descriptors, and then the read end of a new pipe.  Returns the write end."""
     reader, writer = os.pipe()
     rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, reader.to_bytes(4, sys.byteorder))]
-    sock.sendmsg([b"head"], [], 0, *address)
-    sock.sendmsg([b"body"], rights, 0, *address)
+    sock.sendmsg([b"head"], [], 0)
+    sock.sendmsg([b"body"], rights, 0)
     os.close(reader)
     return writer
 
@@ -48,7 +48,7 @@ def serve(sock, server, commands):
         elif command == b"s":
             sock.send(read_all(receive_pipe(sock)))
         else:
-            sock.send(read_all(receive_pipe(server if KIND == socket.SOCK_DGRAM else server.accept()[0])))
+            sock.send(read_all(receive_pipe(server.accept()[0])))
 
 
 def obey(sock, commands):
@@ -73,11 +73,8 @@ def obey(sock, commands):
         elif word == "call":
             os.write(commands, b"c")
             with socket.socket(socket.AF_UNIX, KIND) as new:
-                if KIND == socket.SOCK_DGRAM:
-                    writer = send_pipe(new, PATH)
-                else:
-                    new.connect(PATH)
-                    writer = send_pipe(new)
+                new.connect(PATH)
+                writer = send_pipe(new)
         if word in ("send", "call", "finish"):
             finish(writer)
             answer = sock.recv(100)
@@ -90,8 +87,7 @@ if child := os.fork():
     theirs.close(), os.close(told)
     with socket.socket(socket.AF_UNIX, KIND) as listener:
         listener.bind(PATH)
-        if KIND != socket.SOCK_DGRAM:
-            listener.listen()
+        listener.listen()
         ours.send(b"listening")
         serve(ours, listener, heard)
     os.unlink(PATH)

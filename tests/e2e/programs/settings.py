@@ -27,20 +27,18 @@ OPTIONS = {
 }
 FLAGS = os.O_NONBLOCK | os.O_APPEND
 ADDRESSES = {"path": os.path.abspath("server"), "relative": "near", "abstract": f"\0settings-{os.getpid()}"}
-LOG = os.path.abspath("log")
 held, record, others = {}, {}, []
 
 
-def bound(address, kind=socket.SOCK_STREAM):
-    sock = socket.socket(socket.AF_UNIX, kind)
+def bound(address):
+    sock = socket.socket(socket.AF_UNIX)
     sock.bind(address)
-    if kind != socket.SOCK_DGRAM:
-        sock.listen()
+    sock.listen()
     return sock
 
 
-def connected(address, kind=socket.SOCK_STREAM, name=None):
-    sock = socket.socket(socket.AF_UNIX, kind)
+def connected(address, name=None):
+    sock = socket.socket(socket.AF_UNIX)
     if name is not None:
         sock.bind(name)
     sock.connect(address)
@@ -71,20 +69,19 @@ def change(one, *, is_set, may_peek):
 
 def open_more(turn):
     made = {f"client of {name}": connected(address) for name, address in ADDRESSES.items() if name != "abstract"}
-    made["client of log"] = connected(LOG, socket.SOCK_DGRAM)
     made["own pair"], made["own pair's other end"] = socket.socketpair()
     made["own reader"], made["own writer"] = os.pipe()
-    made["listener"] = bound(os.path.abspath(f"listener-{turn}"))
-    made["own client"] = connected(made["listener"].getsockname())
-    made["own server"] = made["listener"].accept()[0]
-    made["named"] = bound(os.path.abspath(f"named-{turn}"), socket.SOCK_DGRAM)
+    if not turn:  # on a host it would come home to bind
+        made["listener"] = bound(os.path.abspath("listener"))
+    made["own client"] = connected((listener := made.get("listener") or held["listener 0"]).getsockname())
+    made["own server"] = listener.accept()[0]
     made["unconnected"] = socket.socket(socket.AF_UNIX)
     for name, one in made.items():
         held[f"{name} {turn}"], record[f"{name} {turn}"] = one, state(one)
-    wanted = {"client of path": ADDRESSES["path"], "client of relative": ADDRESSES["relative"], "client of log": LOG}
+    wanted = {"client of path": ADDRESSES["path"], "client of relative": ADDRESSES["relative"]}
     for name, address in wanted.items():
         record[f"{name} {turn}"]["peer"] = address
-        record[f"{name} {turn}"]["peer's user"] = (-1, -1) if address == LOG else (os.getuid(), os.getgid())
+        record[f"{name} {turn}"]["peer's user"] = (os.getuid(), os.getgid())
 
 
 def obey():
@@ -114,13 +111,13 @@ def obey():
 
 
 servers = {name: bound(address) for name, address in ADDRESSES.items()}
-others += [*servers.values(), bound(LOG, socket.SOCK_DGRAM)]
+others += servers.values()
 held["client of abstract"] = connected(ADDRESSES["abstract"])
 others.append(servers["abstract"].accept()[0])
 for name, address in ADDRESSES.items():
     others.append(connected(address, name="" if name == "abstract" else f"caller-{name}"))
     held[f"server at {name}"] = servers[name].accept()[0]
-for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM, socket.SOCK_SEQPACKET):
+for kind in (socket.SOCK_STREAM, socket.SOCK_SEQPACKET):
     held[kind.name], other = socket.socketpair(socket.AF_UNIX, kind)
     others.append(other)
 (held["reader"], writer), (reader, held["writer"]), (master, held["terminal"]) = os.pipe(), os.pipe(), pty.openpty()

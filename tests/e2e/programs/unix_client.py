@@ -1,8 +1,6 @@
-"""Client of unix_server.py that uses asyncio's streams, the standard library's log handler and logger(1)."""
+"""Client of unix_server.py that uses asyncio's streams and logger(1)."""
 
 import asyncio
-import logging
-import logging.handlers
 import sys
 from typing import Any
 
@@ -14,7 +12,6 @@ async def main(path: str) -> None:
         writer.close()
 
     streams: dict[str, Any] = {}
-    log = logging.getLogger()
     lines = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -27,11 +24,6 @@ async def main(path: str) -> None:
             reader, writer = streams[words[1]]
             writer.write(words[2].encode() + b"\n")
             print((await reader.readline()).decode().strip(), flush=True)
-        elif words[0] == "log":
-            if not log.handlers:
-                log.addHandler(logging.handlers.SysLogHandler(path + ".log"))
-            log.error(words[1])
-            print("logged", flush=True)
         elif words[0] == "serve":
             streams["server"] = await asyncio.start_unix_server(answer, path + ".own")
             print("serves", flush=True)

@@ -36,7 +36,6 @@ STATES = {
     "main_thread_ends": ["moved", "placed"],
     "unread_connections": ["moved"],
     "packets": [],
-    "about_to_listen": [],
     "descriptors_in_flight": [],
     "forkserver": ["moved"],
     "own_fifos": [],
@@ -239,16 +238,14 @@ def test_a_close_takes_effect_before_the_shim_has_finished(home: Node) -> None:
         "shared_sockets",
         *map(slow, ("shared_sockets_closed", "shared_sockets_shut", "shared_sockets_left")),
         *map(slow, ("tcp_unaccepted", "tcp_over_a_frame", "tcp_unsent", "tcp_clients", "tcp_shared_listener")),
-        *map(slow, ("connected_datagrams", "overfull_datagrams", "shared_datagrams")),
-        *map(slow, ("about_to_listen_as_local_guest", "name_in_use")),
-        *map(slow, ("connecting", "datagrams_as_local_guest", "shared_sockets_shut_at_home")),
+        *map(slow, ("connecting", "shared_sockets_shut_at_home")),
     ],
 )
 def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -> None:
     logged, expected = len(home.log()), outcome(home, state, "at home")
     assert expected[1] == 0
     assert outcome(home, state, "moved") == expected, home.log()[logged:]
-    assert ("home.returned_changed" in home.log()[logged:]) == (state == "overfull_datagrams")
+    assert "home.returned_changed" not in home.log()[logged:]
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,6 @@ from migrated.mfs.protocol.prefetched_replies import (
     TOUCHED_S,
     prefetch_message,
 )
-from migrated.mfs.server.socket_files import SOCKET
 
 if TYPE_CHECKING:
     from migrated.mfs.protocol.inode import Inode
@@ -69,9 +68,6 @@ def prefetch_paths(session: ServerSession, paths: Iterable[str]) -> None:
                 except OSError as error:
                     if error.errno == errno.ENOENT:
                         prefetch(node.id, name, errno.ENOENT, b"")
-                    break
-                if found.kind == SOCKET:  # every lookup must check whether the socket is bound
-                    nodes.forget(found.id, 1)
                     break
                 prefetch(node.id, name, 0, session.entry(found, status))
                 if session.watch is not None:

@@ -14,10 +14,8 @@ import threading
 import time
 
 from job_steps import (
-    WAS_PLACED,
     bar_restore_in_place,
     fork,
-    is_away,
     libc,
     need_home,
     orphan,
@@ -135,9 +133,9 @@ def tcp_over_a_frame() -> None:
 
 
 def packets() -> None:
-    """Packets wait in a pair, and datagrams in a pair and from a peer that has gone.  Then it listens for packets."""
+    """Packets wait in a pair, and from a peer that has gone.  Then it listens for packets."""
     without_local_guest()
-    pairs = [socket.socketpair(type=kind) for kind in (socket.SOCK_SEQPACKET, socket.SOCK_DGRAM, socket.SOCK_DGRAM)]
+    pairs = [socket.socketpair(type=socket.SOCK_SEQPACKET) for _ in range(2)]
     for sender, _ in pairs:
         sender.send(b"one"), sender.send(b""), sender.send(b"two")
     pairs[-1][0].close()
@@ -162,7 +160,6 @@ def packets_from_home() -> None:
 
 def forkserver() -> None:
     """As Python's: a client passes a pipe before the server has accepted it.  Another client only sends data."""
-    was_away = is_away()
     server, passing, plain = (socket.socket(socket.AF_UNIX) for _ in range(3))
     server.bind(tempfile.mktemp())
     server.listen()
@@ -170,7 +167,6 @@ def forkserver() -> None:
     reader, writer = os.pipe()
     socket.send_fds(passing, [b"pipe"], [writer])
     os.close(writer), passing.close()
-    assert WAS_PLACED or is_away() == was_away
     without_local_guest()
     need_home()
     for data, fds, _, _ in [socket.recv_fds(server.accept()[0], 9, 9) for _ in range(2)]:
@@ -319,58 +315,6 @@ def connecting() -> None:
         say(client_port == name[1], sock.getsockname() == name, answer)
 
 
-def about_to_listen() -> None:
-    without_local_guest()
-    servers = {name: socket.socket(socket.AF_UNIX) for name in (tempfile.mktemp(), f"\0obstacle{os.getpid()}")}
-    for name, server in servers.items():
-        server.bind(name)
-    need_home()
-    for name, server in servers.items():
-        server.listen()
-        with socket.socket(socket.AF_UNIX) as client:
-            client.connect(name), client.send(b"x")
-            say(os.fsdecode(server.getsockname()) == name, server.accept()[0].recv(1))
-
-
-def name_in_use() -> None:
-    """A process at home has the abstract name, so the socket could not get it in a return."""
-    without_local_guest()
-    at_home(f"CLIENTS.setdefault(0, socket.socket(socket.AF_UNIX)).bind({(name := chr(0) + str(os.getpid()))!r})")
-    server = socket.socket(socket.AF_UNIX)
-    try:
-        server.bind(name)
-    except OSError as error:
-        say(error.strerror)
-    need_home()
-
-
-def about_to_listen_as_local_guest() -> None:
-    barred = bar_restore_in_place()
-    os.close(libc.inotify_init())
-    (server := socket.socket(socket.AF_UNIX)).bind(name := tempfile.mktemp())
-    os.chmod(barred, 0o700)
-    os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
-    need_home()
-    server.listen()
-    say(socket.socket(socket.AF_UNIX).connect(name), server.accept()[1])
-
-
-def datagrams_as_local_guest() -> None:
-    """It connects two named sockets to one at home: the first has moved with it, and it has bound the second itself."""
-    barred = bar_restore_in_place()
-    os.close(libc.inotify_init())
-    (second := socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)).bind(f"{NAME}.second")
-    names = {NAMED: NAME, second: f"{NAME}.second"}
-    for sock in names:
-        sock.connect(f"{NAME}.from")
-    os.chmod(barred, 0o700)
-    os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
-    need_home()
-    for sock, name in names.items():
-        say(sock.send(b"out"), sock.getsockname() == name, at_home("SENDER.recvfrom(9)") == (b"out", name))
-        say(at_home(f"SENDER.sendto(b'back', {name!r})"), sock.recv(9))
-
-
 def shared_sockets() -> None:
     """It has peeked at connections that a process at home reads too, and goes on using after they are closed here."""
     without_local_guest()
@@ -427,41 +371,6 @@ def shared_sockets_left() -> None:
     need_home()
 
 
-def connected_datagrams() -> None:
-    """Its peer at home has sent more than a named socket could hold."""
-    without_local_guest()
-    at_home("[PAIRS[0][1].send(b'%d' % n if n else b'') for n in range(40)]")
-    select.select([sock := PAIRS[0][0]], [], [])
-    need_home()
-    at_home("PAIRS[0][1].send(b'later')")
-    say([sock.recv(9) for _ in range(41)], sock.send(b"last"), sock.close(), at_home("PAIRS[0][1].recv(9)"))
-
-
-def send_datagrams(count: int) -> None:
-    """In the background, since the sender must wait for room."""
-    threading.Thread(target=lambda: [SENDER.sendto(b"%d" % n, NAME) for n in range(count)]).start()
-
-
-def overfull_datagrams() -> None:
-    """More datagrams wait for its named socket than that can hold."""
-    without_local_guest()
-    with open("/proc/sys/net/unix/max_dgram_qlen") as limit:
-        at_home(f"send_datagrams({(count := 3 * int(limit.read()))})")
-    select.select([NAMED], [], [])
-    need_home()
-    say([NAMED.recvfrom(9) for _ in range(count)] == [(b"%d" % n, f"{NAME}.from") for n in range(count)])
-    say(NAMED.sendto(b"back", f"{NAME}.from"), at_home("SENDER.recvfrom(9)") == (b"back", NAME))
-
-
-def shared_datagrams() -> None:
-    """It has peeked at a named socket that a process at home reads too."""
-    without_local_guest()
-    at_home("send_datagrams(3)")
-    NAMED.recv(9, socket.MSG_PEEK)
-    need_home()
-    say(NAMED.recv(9), at_home("NAMED.recv(9)"), NAMED.recvfrom(9) == (b"2", f"{NAME}.from"))
-
-
 def polled_socket() -> None:
     """It polls descriptor 3, and reads less than there is.  Its parent reads the rest."""
     without_local_guest()
@@ -480,7 +389,7 @@ if sys.argv[1].startswith(("tcp_", "shared_sockets_shut")):
 if sys.argv[1] == "tcp_to_itself":
     EARLY_ENDS = tcp_pair()
 CLIENTS = {}
-if sys.argv[1] in ("name_in_use", "connecting"):
+if sys.argv[1] == "connecting":
     NEIGHBOUR = start_neighbour()
 if sys.argv[1] == "tcp_clients":
     NEIGHBOUR = start_neighbour()
@@ -489,19 +398,8 @@ if sys.argv[1] == "tcp_clients":
 if sys.argv[1] == "tcp_shared_listener":
     (OLD_SERVER := socket.create_server(("127.0.0.1", 0))).setblocking(False)
     NEIGHBOUR = start_neighbour()
-if sys.argv[1] in ("overfull_datagrams", "shared_datagrams", "datagrams_as_local_guest"):
-    NAMED, SENDER = (socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(2))
-    NAMED.bind(NAME := tempfile.mktemp()), SENDER.bind(f"{NAME}.from")
-    NEIGHBOUR = start_neighbour()
-    SENDER.close()
-    if sys.argv[1] != "shared_datagrams":
-        at_home("NAMED.close()")
-if sys.argv[1].startswith(("shared_sockets", "connected_datagrams")):
-    PAIRS = [socket.socketpair(type=socket.SOCK_DGRAM)]
-    if sys.argv[1] != "connected_datagrams":
-        PAIRS += [socket.socketpair(), tcp_pair()]
+if sys.argv[1].startswith("shared_sockets"):
+    PAIRS = [socket.socketpair(type=socket.SOCK_SEQPACKET), socket.socketpair(), tcp_pair()]
     NEIGHBOUR = start_neighbour()
     for _, far_end in PAIRS:
         far_end.close()
-    if sys.argv[1] == "connected_datagrams":
-        at_home("PAIRS[0][0].close()")

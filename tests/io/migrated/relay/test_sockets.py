@@ -15,7 +15,7 @@ from migrated.relay.messages import Broken, Closed, Data, DescriptorsFollow, End
 from migrated.relay.socket_ends import SocketSink, SocketSource, attach_descriptors, unread_in
 from migrated.wire.messages import Message
 
-KINDS = [socket.SOCK_STREAM, socket.SOCK_SEQPACKET, socket.SOCK_DGRAM]
+KINDS = [socket.SOCK_STREAM, socket.SOCK_SEQPACKET]
 TIMEOUT_S = 60.0
 
 
@@ -127,7 +127,7 @@ async def test_a_local_relay_passes_descriptors_with_the_bytes_that_they_were_se
     relay.close()
 
 
-@pytest.mark.parametrize("kind", KINDS[:2])
+@pytest.mark.parametrize("kind", KINDS)
 def test_what_is_unread_stays_where_it_is(kind: int) -> None:
     left, right = socket.socketpair(socket.AF_UNIX, kind)
     with left, right:

@@ -108,15 +108,6 @@ def test_tcp_and_udp_sockets_stay_at_home_and_others_are_a_reason() -> None:
             assert f"descriptor 9 is a {kind} socket" in survey(pid).reasons
 
 
-def test_datagram_sockets_stay_at_home_if_their_names_tell_them_apart(tmp_path: Path) -> None:
-    sockets = "a, b = (socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(2))"
-    for name, reasons in (("b", []), ("a", ["has two datagram sockets of the same name"])):
-        binding = f"os.chdir({str(tmp_path)!r}); a.bind('a'); os.unlink('a'); b.bind({name!r}); os.unlink({name!r})"
-        with program(f"{sockets}; {binding}") as pid:
-            assert survey(pid).reasons == reasons
-            assert sum(entry.kind == "unix" for _, entry in survey(pid).relayed) == 2
-
-
 def test_the_kernel_names_the_peer() -> None:
     left, right = socket.socketpair()
     with left, right:
@@ -138,9 +129,9 @@ def test_malformed_diag_replies_are_ignored() -> None:
         ("os.open('/', os.O_PATH)", []),
         ("os.pipe()", []),
         ("os.pipe2(os.O_DIRECT)", []),
-        ("socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).detach()", []),
-        ("sock = socket.socket(socket.AF_UNIX); sock.bind(''); sock.listen()", []),
-        ("sock = socket.socket(socket.AF_UNIX); sock.bind('')", ["is about to listen at a unix socket"]),
+        ("socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).detach()", [Why.UNIX_DATAGRAMS(fd=3)]),
+        ("sock = socket.socket(socket.AF_UNIX); sock.bind(''); sock.listen()", [Why.ABSTRACT_LISTENER(fd=3)]),
+        ("sock = socket.socket(socket.AF_UNIX); sock.bind('')", [Why.ABOUT_TO_LISTEN()]),
         ("import ctypes; ctypes.CDLL(None).personality(0x40000)", []),
         ("os.openpty()", []),
         ("os.pidfd_open(os.getpid())", []),

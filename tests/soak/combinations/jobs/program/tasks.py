@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import functools
 import multiprocessing
 import os
+import socket
 import sqlite3
 import subprocess
 import tempfile
 import time
+import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -96,6 +99,22 @@ def _lock_file(_: object) -> Iterator[None]:
     os.unlink(_LOCK)
 
 
+@contextlib.contextmanager
+def _bound_address(family: int, _: object) -> Iterator[None]:
+    """Jobs that happen to get the same address only wait for each other."""
+    number = 20_000 + zlib.crc32(os.getcwdb()) % 10_000
+    with socket.socket(family) as sock:
+        while True:
+            try:
+                sock.bind(f"\0lock-{number}" if family == socket.AF_UNIX else ("127.0.0.1", number))
+                break
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                time.sleep(0.05)
+        yield
+
+
 @functools.cache
 def _semaphore() -> contextlib.AbstractContextManager[object]:
     return multiprocessing.get_context("fork").Lock()
@@ -175,6 +194,7 @@ TASKS = {
     "ofd-lock": _appending(functools.partial(_kernel_lock, _ofd_lock)),
     "flock-beside": _appending(_flock_of_another_file),
     "lock-file": _appending(_lock_file),
+    "abstract-name": _appending(functools.partial(_bound_address, socket.AF_UNIX)),
     "large-file": Task(_through_large_file, _rows_of_large_file, lambda: Path(_TABLE).write_bytes(bytes(1 << 19))),
     "rename": Task(_rename_into_place),
     "sqlite": _inserting("delete"),
