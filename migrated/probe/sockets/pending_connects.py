@@ -4,17 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Callable, Collection, Container, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from migrated.probe.fds import socket_links
 from migrated.probe.sockets.unix_diag import UnixSocket, unix_sockets
-
-
-def has_pending_self_connect(pids: Collection[int], asking: socket.socket | None) -> bool:
-    """Whether these processes seem to have an unaccepted connection to one of their own unix sockets."""
-    return has_pending_connections(pids, asking) and _has_socket(
-        pids, asking, lambda one: one.type != socket.SOCK_DGRAM and one.is_connected and not (one.peer or one.shutdown)
-    )
 
 
 def has_transient_socket(pids: Collection[int], asking: socket.socket | None = None) -> bool:
@@ -23,15 +16,6 @@ def has_transient_socket(pids: Collection[int], asking: socket.socket | None = N
     The socket either has an unaccepted connection, or is bound and not yet listening.
     """
     return _has_socket(pids, asking, lambda one: _has_backlog(one) or one.is_about_to_listen)
-
-
-def has_pending_connections(pids: Iterable[int], asking: socket.socket | None = None, but: Container[str] = ()) -> bool:
-    """Whether a unix socket of these processes has a connection that waits to be accepted.
-
-    CRIU cannot dump what the client has sent on it.  The accept may come late, or never.  `asking`: see `unix_sockets`.
-    `but`: the /proc links of sockets to ignore.
-    """
-    return _has_socket(pids, asking, lambda one: _has_backlog(one) and f"socket:[{one.inode}]" not in but)
 
 
 def _has_backlog(one: UnixSocket) -> bool:

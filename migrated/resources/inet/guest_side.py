@@ -14,7 +14,6 @@ from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, EPOLL_CTL, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
 from migrated.probe.fdinfo import EPOLL_CTL_ADD
-from migrated.probe.sockets.pending_connects import has_pending_connections, has_pending_self_connect
 from migrated.probe.sockets.state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
@@ -116,7 +115,7 @@ class GuestInet(GuestSide):
         self._shared.report_closed(pids)
         if for_dump:
             await network.drain()
-            if network.has_unowned_self_connection or has_pending_self_connect(pids, network.diag_socket):
+            if network.has_unowned_self_connection:
                 return [Obstacle(Why.UNREAD_SELF_CONNECTION(), Severity.TRANSIENT)]  # home cannot reopen it
             found += [Obstacle(why, Severity.LASTING) for why in self._uncarried(pids)]
         if network.is_unsettled(pids):
@@ -147,10 +146,8 @@ class GuestInet(GuestSide):
     async def _save_for_return(self, departure: Departure) -> None:
         calls = await self._network.read_calls(departure.pids)
         await self._network.pull_from_closed(departure.pids)
-        relayed = {relay.identity for relay in self.guest.relays}
-        has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)
         idle, options = (
-            IdleSockets(calls=(len(calls) or self._network.count_unaccepted()) + has_pending),
+            IdleSockets(calls=(len(calls) or self._network.count_unaccepted())),
             SocketOptions(),
         )
         for pid, files in departure.files.items():

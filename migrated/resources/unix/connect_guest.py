@@ -1,7 +1,7 @@
 """Emulates connect(2) of a unix socket on a host: home makes the real connection first, and a relay takes over.
 
-So the call fails exactly if it fails at home.  A connection to one of the tree's own listeners leads through home too.
-Whenever home cannot connect as the process itself would, the process is recalled.
+So the call fails exactly if it fails at home.  Whenever home cannot connect as the process itself would, the
+process is recalled.
 """
 
 from __future__ import annotations

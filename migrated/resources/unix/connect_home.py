@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import socket
 import struct
@@ -20,6 +21,7 @@ from migrated.deputy.remote_calls import hurried, run_in_deputy
 from migrated.linux.credentials import acting_as
 from migrated.probe.maps import read_status
 from migrated.probe.sockets.state import copy_socket
+from migrated.probe.sockets.unix_diag import OPEN_FILE
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.home_end import socket_of
@@ -62,7 +64,10 @@ def _connect_as_user(home: Home, request: ConnectRequest) -> socket.socket:
 
 
 def _can_act_for(home: Home, request: ConnectRequest) -> bool:
-    """Whether the caller has a deputy that is free, has no more rights, and finds the same socket."""
+    """Whether the caller has a deputy that is free, has no more rights, and finds the same socket.
+
+    That must not be a listener of the tree, where the connection would arrive only after the call has returned.
+    """
     if request.pid not in home.deputies or len(request.name) > _NAME_BYTES:
         return False
     status = read_status(request.pid)
@@ -71,7 +76,15 @@ def _can_act_for(home: Home, request: ConnectRequest) -> bool:
     if request.name.startswith(b"\0"):
         return True
     with acting_as(home.user):
-        return os.stat(request.name).st_ino == request.inode
+        found = os.stat(request.name)
+    listeners = (relay.fd for relay in home.relays.of("unix") if relay.is_listener)
+    return found.st_ino == request.inode and not any(os.path.samestat(found, _file_of(fd)) for fd in listeners)
+
+
+def _file_of(listener: int) -> os.stat_result:
+    with contextlib.ExitStack() as held:
+        held.callback(os.close, file := fcntl.ioctl(listener, OPEN_FILE))
+        return os.fstat(file)
 
 
 def _connect(request: ConnectRequest, deputy: Tracee) -> socket.socket:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import socket
-
 import pytest
 
 from omlab.node import Node
@@ -18,13 +15,6 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 def _move(home: Node, child: str, to: int | str) -> None:
     hold_retries(home, child)
     home.run(["migrate", child, str(to)], user="om")
-
-
-def _home_shim(home: Node, pid: int) -> str:
-    with socket.socket(socket.AF_UNIX) as client:
-        client.connect(str(home.path_of(f"/run/openmosix/away/{pid}/control")))
-        client.sendall(b'{"op":"status"}\n')
-        return str(json.loads(client.makefile().readline())["result"]["shim_pid"])
 
 
 def _end(process: NodeProcess) -> None:
@@ -60,27 +50,6 @@ def test_a_local_guest_passes_descriptors_and_stays_while_it_shares_one(home: No
         _move(home, child, 3)
         assert ask(parent, "send") == "through"
         _end(parent)
-
-
-def test_a_local_guest_stays_while_a_descriptor_is_in_flight_to_its_own_listener(home: Node) -> None:
-    path = "/tmp/own-client"
-    with start(home, PYTHON, "/tmp/own_client.py", path, user="om") as job:
-        _move(home, str(job.pid), 2)
-        assert ask(job, "settle") == "done"
-        bring_home_as_local_guest(home, job.pid)
-        assert ask(job, "send") == "waiting"
-        shim = _home_shim(home, job.pid)
-        home.run(["kill", "-STOP", shim])  # so that the connection is not accepted yet when the descriptor is sent
-        try:
-            home.run(["touch", f"{path}.go"], user="om")
-            home.wait_for(home.path_of(f"{path}.sent").exists, "the descriptor to be sent")
-        finally:
-            home.run(["kill", "-CONT", shim])
-        refused = home.run(["migrate", str(job.pid), "3"], user="om", check=False)
-        assert ask(job, "receive") == "through"
-        assert "is in flight" in refused.stderr
-        _move(home, str(job.pid), 3)
-        _end(job)
 
 
 SENDS_A_FILE_TO_ITS_PARENT = """

@@ -71,10 +71,10 @@ def open_more(turn):
     made = {f"client of {name}": connected(address) for name, address in ADDRESSES.items() if name != "abstract"}
     made["own pair"], made["own pair's other end"] = socket.socketpair()
     made["own reader"], made["own writer"] = os.pipe()
-    if not turn:  # on a host it would come home to bind
+    if not turn:  # on a host it would come home for these
         made["listener"] = bound(os.path.abspath("listener"))
-    made["own client"] = connected((listener := made.get("listener") or held["listener 0"]).getsockname())
-    made["own server"] = listener.accept()[0]
+        made["own client"] = connected(made["listener"].getsockname())
+        made["own server"] = made["listener"].accept()[0]
     made["unconnected"] = socket.socket(socket.AF_UNIX)
     for name, one in made.items():
         held[f"{name} {turn}"], record[f"{name} {turn}"] = one, state(one)
