@@ -291,6 +291,8 @@ _SOCKET: Final = ByArgument(
     },
     _OTHER_SOCKET,
 )
+_MSG_OOB = 1
+_URGENT: Final = Recall(Cause.NAMESPACE, "send urgent data")
 _MULTICAST: Final = Recall(Cause.NAMESPACE, "change its multicast groups")
 _MCAST_OPTIONS = tuple(range(42, 49))  # MCAST_JOIN_GROUP to MCAST_MSFILTER
 _OTHER_OPTION: Final = Recall(Cause.SYSTEM_CALL, "use a socket option that does not move")
@@ -365,9 +367,9 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     41: ("socket", _SOCKET),
     42: ("connect", EMULATED),
     43: ("accept", AT_HOME),
-    44: ("sendto", AT_HOME),
+    44: ("sendto", _if_any(3, _MSG_OOB, _URGENT, AT_HOME)),
     45: ("recvfrom", AT_HOME),
-    46: ("sendmsg", EMULATED),
+    46: ("sendmsg", _if_any(2, _MSG_OOB, _URGENT, EMULATED)),
     47: ("recvmsg", AT_HOME),
     48: ("shutdown", AT_HOME),
     49: ("bind", EMULATED),
@@ -628,7 +630,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     304: ("open_by_handle_at", RECALL),
     305: ("clock_adjtime", RECALL),
     306: ("syncfs", RECALL),
-    307: ("sendmmsg", EMULATED),
+    307: ("sendmmsg", _if_any(3, _MSG_OOB, _URGENT, EMULATED)),
     308: ("setns", _IN_PLACE),
     309: ("getcpu", ANYWHERE),
     310: ("process_vm_readv", _in_tree(0)),

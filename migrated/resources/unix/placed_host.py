@@ -101,7 +101,7 @@ class PlacedUnix(GuestSide):
         elif call.number in (GETSOCKOPT, *_GET_NAME):
             answer(listener, call, None)
         else:
-            self._send(listener, call)
+            return self._holds_send(listener, call)
         return True
 
     def _connect(self, listener: int, call: InterceptedCall) -> None:
@@ -113,12 +113,11 @@ class PlacedUnix(GuestSide):
             found[1].close()
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "use the network")
 
-    def _send(self, listener: int, call: InterceptedCall) -> None:
+    def _holds_send(self, listener: int, call: InterceptedCall) -> bool:
         messages = call.words[2] & 0xFFFF_FFFF if call.number == SENDMMSG else None
-        if sent_descriptors(call.tid, call.words[1], messages):
+        if is_held := bool(sent_descriptors(call.tid, call.words[1], messages)):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "pass a descriptor")
-        else:
-            answer(listener, call, None)
+        return is_held
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:

@@ -67,7 +67,6 @@ def test_a_message_for_home_is_an_effect_unless_it_is_known_to_be_none():
     harmless = {
         message.__struct_config__.tag for kind in RESOURCES for message in kind.home.handles if not message.is_effect
     }
-    of_local_guests = {"Found", "LocalPeerFound"}
     assert harmless == {
         "Named",
         "FreezePending",
@@ -76,7 +75,6 @@ def test_a_message_for_home_is_an_effect_unless_it_is_known_to_be_none():
         "PortAsked",
         "PortTried",
         "SyncRequest",
-        *of_local_guests,
     }
 
 
