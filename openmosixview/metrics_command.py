@@ -42,6 +42,7 @@ def _parser() -> ArgumentParser:
     parser.add_argument("--port", type=int, default=PORT, help="port (default %(default)s)")
     parser.add_argument("--certificate", type=Path, help="serve by TLS with this certificate (PEM) and its chain")
     parser.add_argument("--private-key", type=Path, help="its key (PEM)")
+    parser.add_argument("--user-names", action="store_true", help="count moves and CPU time by user, and name each")
     return parser
 
 
@@ -50,13 +51,15 @@ def _serve(options: Namespace) -> int:
     is_private = is_loopback(options.listen) and tls is None
     app = web.Application(middlewares=[_only_own_names(options.listen)] if is_private else [])
     with listen(options.listen, [options.port]) as listener:
-        asyncio.run(_serve_until_signalled(app, listener, tls))
+        asyncio.run(_serve_until_signalled(app, listener, tls, names_users=options.user_names))
     return EXIT_OK
 
 
-async def _serve_until_signalled(app: web.Application, listener: socket.socket, tls: ssl.SSLContext | None) -> None:
+async def _serve_until_signalled(
+    app: web.Application, listener: socket.socket, tls: ssl.SSLContext | None, *, names_users: bool
+) -> None:
     ended = set_by_signals()
-    MetricsRoute(ControlClient(Paths.from_environment().control_socket)).add_to(app)
+    MetricsRoute(ControlClient(Paths.from_environment().control_socket), names_users=names_users).add_to(app)
     async with serving(app, listener, tls, CLOSE_S):
         print(f"{PROGRAM}: serving {base_address(listener, tls)}/metrics", flush=True)
         await ended.wait()

@@ -20,10 +20,10 @@ REUSE_S = 1.0
 
 
 class MetricsRoute:
-    """Collects the metrics from the daemon when they are asked for."""
+    """Collects the metrics from the daemon when they are asked for.  Without `names_users`, they name nobody."""
 
-    def __init__(self, client: ControlClient) -> None:
-        self._client = client
+    def __init__(self, client: ControlClient, *, names_users: bool = False) -> None:
+        self._client, self._names_users = client, names_users
         self._live = Live(client)
         self._collecting = asyncio.Lock()
         self._text = ""
@@ -52,7 +52,7 @@ class MetricsRoute:
         except MosixError:
             return ""  # no daemon (openmosix_daemon_up shows that), or an older one without `report`
         rows = [row for counts in report["nodes"].values() for row in counts["rows"]]
-        uids = {row["uid"] for row in rows}
+        uids = {row["uid"] for row in rows if self._names_users}
         return counters_text(rows, await asyncio.to_thread(lambda: {uid: user_name(uid) for uid in uids}))
 
     async def _count(self, verb: str) -> int | None:

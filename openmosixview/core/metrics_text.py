@@ -88,7 +88,10 @@ def metrics_text(cluster: Mapping[str, Any], processes_away: int | None, guests:
 
 
 def counters_text(rows: Sequence[Mapping[str, Any]], user_names: Mapping[int, str]) -> str:
-    """Return the counters for the rows of the daemon's `report`, labelled by user, home, and destination or host."""
+    """Return the counters for the rows of the daemon's `report`, labelled by home, and destination or host.
+
+    Only the users in `user_names` get a label too.  The others are added up.
+    """
     moves: Counter[str] = Counter()
     placed: Counter[str] = Counter()
     failures: Counter[str] = Counter()
@@ -99,7 +102,8 @@ def counters_text(rows: Sequence[Mapping[str, Any]], user_names: Mapping[int, st
         # These exist from zero on, or an alert could not see the first loss.
         recovered[f'{{home="{row["home"]}"}}'] += row.get("recovered", 0)
         lost[f'{{home="{row["home"]}"}}'] += row.get("lost", 0)
-        labels = f'user="{_escaped(user_names[row["uid"]])}",home="{row["home"]}",node="{row["node"]}"'
+        user = f'user="{_escaped(user_names[row["uid"]])}",' if row["uid"] in user_names else ""
+        labels = f'{user}home="{row["home"]}",node="{row["node"]}"'
         if row["moves"]:
             moves[f"{{{labels}}}"] += row["moves"]
         if row.get("placed"):

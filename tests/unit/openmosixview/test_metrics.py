@@ -1,10 +1,14 @@
 """The series on waiting jobs, drain, lending, placement and recovery, and the alert rules that use them."""
 
 import re
+from unittest.mock import AsyncMock
+
+import pytest
 
 from omprotocol.node_activity import NodeActivity
 from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.core.move_failures import REFUSALS
+from openmosixview.metrics_route import MetricsRoute
 from tests.support.paths import CHECKOUT
 from tests.support.view_bench import node_row
 from tests.unit.openmosixview.test_trouble import WAITING, WELL, cluster
@@ -42,3 +46,11 @@ def test_alerts_and_manual_agree_with_the_metrics() -> None:
     assert [name for name in known if f"`{name.removeprefix('openmosix_')}`" not in manual] == []
     assert set(re.findall(r"alert: (\w+)", ALERTS)) == set(re.findall(r"`(OpenMosix\w+)`", manual))
     assert f'"{"|".join(REFUSALS)}"' in ALERTS
+
+
+@pytest.mark.parametrize(("names_users", "labels"), [(False, ""), (True, 'user="root",')])
+async def test_users_are_named_only_on_request(*, names_users: bool, labels: str) -> None:
+    row = {"uid": 0, "home": 1, "node": 2, "moves": 3, "cpu_s": 0.0, "failures": {}}
+    client = AsyncMock(request=AsyncMock(return_value={"nodes": {"1": {"rows": [row]}}}))
+    route = MetricsRoute(client, names_users=True) if names_users else MetricsRoute(client)
+    assert f'openmosix_moves_total{{{labels}home="1",node="2"}} 3\n' in await route._counters()
