@@ -15,8 +15,8 @@ from tests.fuzz.inputs import SEPARATOR
 _KEY = bytes(16)
 _CIPHER = AESOCB3(_KEY)
 _RECORD = b"x" * 24 + struct.pack("!QQQQII", 0x1000, 16, 0x3000, 8, 2, 7)
-_FRAME = RecordCompressor().compress(memoryview(bytes(4096)), TcpProgress(0, 1.0, 1 << 20))
-_COMPRESSED = _FRAME + struct.pack("!QQII", 0x1000, 4096, 1, 7 | 1 << 30)
+_FRAME = RecordCompressor().compress(memoryview(bytes(65536)), TcpProgress(0, 1.0, 1 << 20)).rstrip(b"\0") + bytes(8)
+_COMPRESSED = _FRAME + struct.pack("!QQII", 0x1000, 65536, 1, 7 | 1 << 30)
 SEEDS = [SEPARATOR.join([_RECORD, struct.pack("!II", 0, 0), _COMPRESSED, struct.pack("!II", 0, 0xFFFF_FFFF)])]
 
 

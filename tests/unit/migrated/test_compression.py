@@ -18,6 +18,16 @@ def test_a_record_that_would_wait_for_a_slow_link_shrinks() -> None:
     assert decompress(memoryview(FRAME), len(TEXT)) == TEXT
 
 
+def test_the_size_of_a_record_does_not_tell_a_right_guess_from_a_wrong_one() -> None:
+    secret = os.urandom(16)
+
+    def sizes(guess: bytes) -> set[int]:
+        record = memoryview((RANDOM[:4000].tobytes() + secret + guess).ljust(1 << 16, b"."))
+        return {len(RecordCompressor().compress(record, GIGABIT)) for _ in range(400)}
+
+    assert sizes(secret) == sizes(os.urandom(16)) == {8 << 10, 16 << 10, 24 << 10}
+
+
 @pytest.mark.parametrize(
     "link",
     [GIGABIT._replace(busy_s=0.1), GIGABIT._replace(backlog_bytes=1400), TcpProgress(0, 0.0, 0)],
@@ -43,7 +53,7 @@ def test_compression_that_is_slower_than_the_link_is_seldom_tried(takes_s: float
 
 @pytest.mark.parametrize(
     ("frame", "more_bytes"),
-    [(FRAME, -1), (FRAME, 1), (FRAME[:-1], 0), (FRAME + b"!", 0), (b"!" + FRAME, 0), (b"", 0)],
+    [(FRAME, -1), (FRAME, 1), (FRAME[:100], 0), (FRAME + b"!", 0), (b"!" + FRAME, 0), (b"", 0)],
     ids=["larger", "smaller", "cut", "with a rest", "no frame", "empty"],
 )
 def test_a_frame_that_does_not_fit_its_record_is_refused(frame: bytes, more_bytes: int) -> None:
