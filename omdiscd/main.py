@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
+from migrated.linux.core_pattern import NO_DUMP_LIMIT
 from omdiscd import __version__
 from omdiscd.configuration import config
 from omdiscd.io import logs
@@ -72,8 +73,9 @@ def _as_root(option: str, step: Callable[[Paths], int]) -> int:
 
 
 def _set_limits() -> None:
-    # A core file would contain the cluster key. Keep the hard limit, which bounds what guests can get.
-    resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
+    # A core dump would contain the cluster key, and a shim's the memory of jobs.  The hard limit bounds that of guests.
+    _soft, hard = resource.getrlimit(resource.RLIMIT_CORE)
+    resource.setrlimit(resource.RLIMIT_CORE, (NO_DUMP_LIMIT if hard else 0, hard))
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, DESCRIPTORS_MAX), hard))
     with contextlib.suppress(PermissionError):

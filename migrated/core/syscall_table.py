@@ -190,12 +190,18 @@ _MADVISE: Final = ByArgument(
     },
     RECALL,
 )
-_RLIMIT_CPU = 0
+_RLIMIT_CPU, _RLIMIT_CORE = 0, 4
 _LIMITS_CPU: Final = Recall(Cause.SYSTEM_CALL, "limit its CPU time")
 """Each kernel counts only the time on its own node."""
-_SETRLIMIT: Final = ByArgument(0, {(_RLIMIT_CPU,): _LIMITS_CPU}, ANYWHERE)
+_GETRLIMIT: Final = ByArgument(0, {(_RLIMIT_CORE,): EMULATED}, ANYWHERE)
+_SETRLIMIT: Final = ByArgument(0, {(_RLIMIT_CPU,): _LIMITS_CPU, (_RLIMIT_CORE,): EMULATED}, ANYWHERE)
 _PRLIMIT: Final = ByArgument(
-    1, {(_RLIMIT_CPU,): ByArgument(2, {(0,): _self_or_tree(0)}, _LIMITS_CPU)}, _self_or_tree(0)
+    1,
+    {
+        (_RLIMIT_CPU,): ByArgument(2, {(0,): _self_or_tree(0)}, _LIMITS_CPU),
+        (_RLIMIT_CORE,): ByArgument(0, {(0,): EMULATED}, ByProcess(0, _OUTSIDE, EMULATED)),
+    },
+    _self_or_tree(0),
 )
 _MLOCK_ONFAULT, _MCL_ONFAULT = 0x1, 0x4
 _LOCK_LATER: Final = Recall(Cause.SYSTEM_CALL, "lock its future memory")
@@ -420,7 +426,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     94: ("lchown", AT_HOME),
     95: ("umask", ANYWHERE),
     96: ("gettimeofday", ANYWHERE),
-    97: ("getrlimit", ANYWHERE),
+    97: ("getrlimit", _GETRLIMIT),
     98: ("getrusage", ANYWHERE),
     99: ("sysinfo", ANYWHERE),
     100: ("times", ANYWHERE),

@@ -14,15 +14,15 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from migrated.linux.core_pattern import core_pattern
 from migrated.probe.status import ProcessVanished, read_facts
 
-_PATTERN = Path("/proc/sys/kernel/core_pattern")
 CORE_DIR_PREFIX = "core-"
 
 
 def writes_core_to_cwd() -> bool:
     """Whether this node's kernel writes a core file into the working directory of the dying process."""
-    pattern = _PATTERN.read_text().strip()
+    pattern = core_pattern()
     return bool(pattern) and "/" not in pattern and not pattern.startswith("|")
 
 

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from migrated.core.affinity import granted
 from migrated.core.errors import ProcessGone
+from migrated.linux.core_pattern import NO_DUMP_LIMIT
 from migrated.linux.fork_child import fork_child
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.sched_attributes import SchedulerSettings
@@ -98,6 +99,8 @@ def _set_limits(body: int, uid: int, gid: int, limits: Mapping[int, tuple[int, i
     os.setresuid(uid, -1, -1)
     present = read_limits(body)
     for number, wanted in limits.items():
+        if number == resource.RLIMIT_CORE and present[number][0] == NO_DUMP_LIMIT:
+            continue  # see policies/core_dumps.py
         soft, hard = (min(value, present[number][1]) for value in wanted)
         resource.prlimit(body, number, (_signed(soft), _signed(hard)))
     return 0

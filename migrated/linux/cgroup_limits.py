@@ -4,7 +4,8 @@
         helpers           init, the guest's parent, CRIU
         job               the guest, under the limits that it has at home; in version 2 its freezer group is in here
 
-A node that cannot create these groups accepts only guests that have no limits of their own.
+A node that cannot create these groups accepts only guests that have no limits of their own.  A jail gets no swap, so
+that no secret of a guest stays on its host's disk.  Only version 2 can ensure that, so a node with swap needs it.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ TASKS_LIMIT = 16384
 PREFIX = "openmosix-jail-"
 _HELPERS, _JOB = "helpers", "job"
 _OVER_LIMIT = "it uses more memory here than its limit allows"
+_MAY_SWAP = "it could be written to this node's swap, which only the memory controller of cgroup version 2 can prevent"
 FEW_TASKS = 512
 """A task limit below this was set on purpose.  systemd's defaults (15 % or 33 % of the kernel's limit) are higher."""
 _Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -92,6 +94,8 @@ class GuestLimits:
         made = cls(wanted)
         try:
             made._add_controllers(mid, is_guest=is_guest)
+            if is_guest:
+                made._deny_swap()
         except MosixError:
             made.remove(0.0)
             raise
@@ -111,8 +115,8 @@ class GuestLimits:
             except OSError as error:
                 if controller in _controllers(wanted.deliberate):
                     raise _refusal(f"its {controller} limit cannot be enforced here ({error})") from error
-        if wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share() and not swap_bytes():
-            raise _refusal("beyond its memory limit it swaps at home, and would be killed here, where there is no swap")
+        if is_guest and wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share():
+            raise _refusal("beyond its memory limit it swaps at home, and would be killed here, where it gets no swap")
 
     @classmethod
     def of(cls, mid: str) -> GuestLimits:
@@ -133,6 +137,13 @@ class GuestLimits:
         if version == 2:
             self.freezer_parent = os.path.join(jail, _JOB)
             write_file(jail, "cgroup.subtree_control", f"+{controller}")
+
+    def _deny_swap(self) -> None:
+        jail = self._jails.get("memory")
+        if jail is not None and read_words(jail, "memory.swap.max"):
+            write_file(jail, "memory.swap.max", 0)
+        elif swap_bytes():
+            raise _refusal(_MAY_SWAP)
 
     def _cap(self) -> None:
         if (jail := self._jails.get("memory")) is not None:

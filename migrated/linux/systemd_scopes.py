@@ -22,6 +22,7 @@ _LAST_REPORT_S = scaled(10)
 _PROPERTIES = (
     "Delegate=yes",
     "TasksMax=infinity",
+    "MemorySwapMax=0",  # a guest's memory also passes through its shim
     # Units stop in the reverse order: a scope outlives the evacuation and the logins, and the network outlives it.
     "Before=omdiscd.service openmosix.service systemd-user-sessions.service",
     "After=network.target",

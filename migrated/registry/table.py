@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from migrated.policies.core_dumps import CORE_DUMPS
 from migrated.policies.launchers import LAUNCHERS
 from migrated.policies.merging import MERGING
 from migrated.policies.mpi import MPI
@@ -64,6 +65,7 @@ RESOURCES: Final = (
     INET,
     SYSTEM_V,
     CPU_TIME,
+    CORE_DUMPS,
     MERGING,
     MPI,
 )

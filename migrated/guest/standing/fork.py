@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 from collections.abc import Sequence
 from typing import Final
 
@@ -19,6 +20,7 @@ from migrated.jail.messages import JailReady, ReleaseBody
 from migrated.jail.served_paths import ancestors_of
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
+from migrated.linux.core_pattern import NO_DUMP_LIMIT, has_core_program
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.inherited_paths import inherited_path
 from migrated.resources.interface.guest_side import Arrival, GuestSide
@@ -70,6 +72,8 @@ class ForkBodyMaker(BodyMaker):
             program = _with_inherited_paths(order, 0)
         if self.temporaries is not None:
             program = self.temporaries.adapt(program)
+        if has_core_program():  # see policies/core_dumps.py
+            program.rlimits[resource.RLIMIT_CORE] = NO_DUMP_LIMIT, NO_DUMP_LIMIT
         covers = ancestors_of(program) | (self.temporaries.covers if self.temporaries else {})
         try:
             return self._jail.start(

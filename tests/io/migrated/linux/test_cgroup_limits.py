@@ -77,6 +77,7 @@ def test_under_systemd_jails_lie_in_a_delegated_scope_or_nowhere(
 
 def test_a_node_without_groups_takes_only_jobs_without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(systemd_scopes, "has_systemd", lambda: True)
+    monkeypatch.setattr(cgroup_limits, "swap_bytes", lambda: 0)
     default_of_systemd = GuestLimits.create(secrets.token_hex(8), JobLimits(tasks=4915))
     default_of_systemd.enforce([os.getpid()])
     assert default_of_systemd.paths == []
@@ -85,11 +86,23 @@ def test_a_node_without_groups_takes_only_jobs_without_limits(monkeypatch: pytes
             GuestLimits.create(secrets.token_hex(8), limits)
 
 
-def test_a_job_that_swaps_at_its_limit_needs_a_host_with_swap(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cgroup_limits, "swap_bytes", lambda: 0)
+def test_a_job_that_swaps_at_its_limit_is_no_guest() -> None:
     mid = secrets.token_hex(8)
     with pytest.raises(MosixError, match="no swap"):
         GuestLimits.create(mid, JobLimits(memory_bytes=1 << 26, swap_bytes=1 << 30))
+    assert find_groups(f"openmosix-jail-{mid}") == []
+
+
+def test_a_node_with_swap_denies_it_to_a_jail_or_builds_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cgroup_limits, "swap_bytes", lambda: 1 << 30)
+    mid = secrets.token_hex(8)
+    if any("memory" in group.controllers for group in groups_of()):  # version 1
+        with pytest.raises(MosixError, match="could be written to this node's swap"):
+            GuestLimits.create(mid)
+    else:
+        limits = GuestLimits.create(mid)
+        allowed = cgroups.read_words(limits.groups["memory"], "memory.swap.max")
+        assert (limits.remove(60.0), allowed) == (True, ["0"])
     assert find_groups(f"openmosix-jail-{mid}") == []
 
 
