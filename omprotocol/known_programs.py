@@ -52,6 +52,8 @@ class ProgramProfile(NamedTuple):
     """It creates TCP sockets only to see which protocols exist."""
     polls_cgroup: bool = False
     """It reads files of its cgroup again and again, and its results do not depend on them."""
+    dispatches_calls: bool = False
+    """It may use syscall user dispatch, which Linux shows only from 6.4 on.  So it does not move."""
 
     # How its runs are told apart
     is_interpreter: bool = False
@@ -130,6 +132,7 @@ _ROWS: Final = (
         ProgramProfile(optional_counters=r".*/go/telemetry/local/.*\.count", maps_finished=("/_pkg_.a", "-d")),
     ),
     ("pkg/tool/linux_amd64/compile", ProgramProfile(is_worth_placing=True, waits_for_room=True)),
+    ("wine(64)?(-preloader)?", ProgramProfile(dispatches_calls=True, can_be_learned=False)),
     ("python[^/]*", ProgramProfile(imports_modules=True)),
     _interpreters("python|pypy", b"-W", b"-X"),
     _interpreters("perl", b"-I"),

@@ -16,6 +16,8 @@ A job leaves only for a node with the same version.  Raise it in each release th
 """
 PREVIOUS_PROTOCOL: Final = 2
 """The version of the previous release.  Its home shims outlive an upgrade, and may then ask for a local guest."""
+CLOCK_TOLERANCE_S: Final = 1.0
+"""The most by which the time of day on a host may differ from home's."""
 PROBLEM_CHARACTERS: Final = 160
 """Length limit for `Profile.problem`: a profile must fit into a datagram."""
 
@@ -93,6 +95,20 @@ def protocol_obstacle(home_node: int, home_protocol: int, host_node: int, host_p
     return (
         f"node {home_node} speaks migration protocol {home_protocol} and node {host_node} protocol {host_protocol}; "
         f"upgrade openMosix on node {older}"
+    )
+
+
+def clock_obstacle(node: int, asked_s: float, its_s: float, answered_s: float) -> str:
+    """Why no job may run on a node that has told the time of day `its_s`, between two readings of home's clock.
+
+    A delay therefore never counts as a difference.
+    """
+    difference_s, direction = max((asked_s - its_s, "behind"), (its_s - answered_s, "ahead of"))
+    if difference_s <= CLOCK_TOLERANCE_S:
+        return ""
+    return (
+        f"the clock of node {node} is {difference_s:.0f} s {direction} this node's; "
+        "synchronise both, as with `timedatectl set-ntp true`"
     )
 
 

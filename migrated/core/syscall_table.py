@@ -33,6 +33,8 @@ RECALL: Final = Recall(Cause.SYSTEM_CALL)
 _IN_PLACE: Final = Recall(Cause.NAMESPACE)
 _NOT_IMPLEMENTED: Final = ANYWHERE
 """The number is reserved, and every kernel answers ENOSYS."""
+_NEWER_THAN_HOST: Final = RECALL
+"""A host's kernel may lack the call, and no C library does without it then."""
 _NUMA_HINT: Final = ANYWHERE
 """Concerns the memory of the node on which the process runs, and changes only its speed."""
 _CACHE_HINT: Final = ANYWHERE
@@ -141,7 +143,8 @@ _SECCOMP: Final = Recall(Cause.SECCOMP)
 _PRCTL: Final = ByArgument(
     0,
     {
-        (1, 2, 3, 4, 15, 16): ANYWHERE,  # set and get: PDEATHSIG, DUMPABLE, NAME
+        (1, 2, 3, 15, 16): ANYWHERE,  # set and get: PDEATHSIG, NAME; get: DUMPABLE
+        (4,): _if_any(1, INT, ANYWHERE, Recall(Cause.SYSTEM_CALL, "close its memory to others")),  # SET_DUMPABLE
         (7, 8, 23, 24, 27, 28, 38, 39, 47): ANYWHERE,  # KEEPCAPS, CAPBSET, SECUREBITS, NO_NEW_PRIVS, CAP_AMBIENT
         (29, 30, 41, 42): ANYWHERE,  # TIMERSLACK, THP_DISABLE
         (36,): _if_any(1, INT, Recall(Cause.PRECAUTION, "become a subreaper"), ANYWHERE),
@@ -203,6 +206,11 @@ _PRLIMIT: Final = ByArgument(
     },
     _self_or_tree(0),
 )
+_TIMER_CREATE: Final = ByArgument(
+    0,
+    {(0, 1, 7, 8, 9, 11): EMULATED},  # REALTIME, MONOTONIC, BOOTTIME, the two ALARM clocks, TAI
+    Recall(Cause.SYSTEM_CALL, "create a timer on CPU time"),
+)
 _MLOCK_ONFAULT, _MCL_ONFAULT = 0x1, 0x4
 _LOCK_LATER: Final = Recall(Cause.SYSTEM_CALL, "lock its future memory")
 _MLOCK2: Final = _if_any(2, _MLOCK_ONFAULT, _LOCK_LATER, ANYWHERE)
@@ -242,7 +250,7 @@ _FCNTL: Final = ByArgument(
         (5, 36): EMULATED,  # GETLK, OFD_GETLK
         (6, 7): EMULATED,  # SETLK, SETLKW
         (37, 38): Recall(Cause.SYSTEM_CALL, "use an OFD lock"),  # the next move would make the process its owner
-        (9, 11, 16, 1027, 1028): ANYWHERE,  # GETOWN, GETSIG, GETOWN_EX, DUPFD_QUERY, CREATED_QUERY
+        (9, 11, 16): ANYWHERE,  # GETOWN, GETSIG, GETOWN_EX
         (1031, 1032, 1033, 1034): ANYWHERE,  # set and get: PIPE_SZ, SEALS
         (1035, 1036): _CACHE_HINT,  # get and set: RW_HINT
         (8, 10, 15, 1024, 1026): _SIGNAL_DRIVEN,  # SETOWN, SETSIG, SETOWN_EX, SETLEASE, NOTIFY
@@ -551,7 +559,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     219: ("restart_syscall", ANYWHERE),
     220: ("semtimedop", _SYSTEM_V),
     221: ("fadvise64", AT_HOME),
-    222: ("timer_create", EMULATED),
+    222: ("timer_create", _TIMER_CREATE),
     223: ("timer_settime", ANYWHERE),
     224: ("timer_gettime", ANYWHERE),
     225: ("timer_getoverrun", ANYWHERE),
@@ -705,10 +713,10 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     460: ("lsm_set_self_attr", RECALL),
     461: ("lsm_list_modules", RECALL),
     462: ("mseal", RECALL),
-    463: ("setxattrat", LESS_PERMITTED),
-    464: ("getxattrat", AT_HOME),
-    465: ("listxattrat", AT_HOME),
-    466: ("removexattrat", AT_HOME),
+    463: ("setxattrat", _NEWER_THAN_HOST),
+    464: ("getxattrat", _NEWER_THAN_HOST),
+    465: ("listxattrat", _NEWER_THAN_HOST),
+    466: ("removexattrat", _NEWER_THAN_HOST),
     467: ("open_tree_attr", _IN_PLACE),
     468: ("file_getattr", RECALL),
     469: ("file_setattr", RECALL),

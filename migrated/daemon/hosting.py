@@ -109,7 +109,7 @@ class Hosting:
         if self._background is not None:
             self._background.create_task(_end_if_stopped(directory), name=f"arrival of {directory.name}")
         ports: dict[str, Any] = json.loads(line)
-        return ports | {"protocol": spec.protocol}
+        return ports | {"protocol": spec.protocol, "time_s": time.time()}
 
     def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration or a standing jail here.  "running" and "pending" are not final."""

@@ -15,6 +15,7 @@ import json
 import logging
 import os
 import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -152,7 +153,7 @@ class StandingJails:
             self._starting -= 1
         if (shim := read_shim(directory)) is not None and shim.is_alive:
             self._add(directory, shim)
-        return dict(json.loads(line))
+        return dict(json.loads(line), time_s=time.time())
 
     def _adopt(self, directory: Path) -> None:
         try:

@@ -19,7 +19,7 @@ from migrated.ptrace.vforks import undo_vforks
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Severity
 from migrated.survey.retry import SETTLING_S
-from migrated.survey.signal_frames import is_in_handler
+from migrated.survey.signal_frames import handler_reason, is_in_handler
 from migrated.survey.transient_states import (
     COMPARING_TRIES,
     may_compare_files,
@@ -107,6 +107,8 @@ async def freeze_settled(guest: GuestState, calls: GuestCalls, *, with_orphans: 
                 waits = [wait for wait in waits if wait.pid in left]
             why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
             may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
+            if not (why or may_wait or calls.recalls.is_recalled):
+                why = handler_reason(jail.pids(), converts_registers=guest.converts_registers)
             if not why and not (may_wait and _has_better_moment(jail.pids(), calls)):
                 if finish_transfers(sorted(jail.pids(), key=lambda pid: pid != body), jail):
                     await freeze_jail(jail, calls)

@@ -67,6 +67,8 @@ class GuestState:
         self.recalls = GuestRecalls(link.post, table)
         self.tracing: GuestTracing | None = None
         """Set before the body runs, if the tree has run on a processor of another kind, or has dormant memory."""
+        self.converts_registers = False
+        """Whether home's last order to stop the tree was for a processor with another layout of registers."""
         self.watched_memory: list[Run] = []
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()

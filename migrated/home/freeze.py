@@ -21,7 +21,7 @@ from migrated.ptrace.seize import has_foreign_tracer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.survey.retry import SETTLING_S, until_settled
-from migrated.survey.signal_frames import is_in_handler
+from migrated.survey.signal_frames import handler_reason, is_in_handler
 from migrated.survey.transient_states import COMPARING_TRIES, is_unsettled, may_compare_files, transient_reason
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
@@ -46,9 +46,12 @@ async def temporary_freezer(home: HomeState) -> AsyncIterator[Freezer]:
         home.record.freezer, home.record.waits = None, []
 
 
-async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[Wait]:
+async def freeze_settled(
+    pid: int, freezer: Freezer, locks: TreeLocks, *, converts_registers: bool = False
+) -> list[Wait]:
     """Freeze the tree outside any transient state, and return the timed waits that this interrupted.
 
+    For `converts_registers`, see `handler_reason`.
     Raises CannotMove if a transient state persists, or another shim has one of the processes.
     """
 
@@ -69,6 +72,8 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
             transient = _transient_reason(tree_pids)
         except PermissionError:  # the survey has found no tracer, so the catcher has come since
             transient = Why.BEING_PLACED()
+        if attempt >= COMPARING_TRIES:
+            transient = transient or handler_reason(tree_pids, converts_registers=converts_registers)
         waits_briefly = attempt < COMPARING_TRIES and (may_compare_files(tree_pids) or is_in_handler(tree_pids))
         is_late = time.monotonic() > soon_s or attempt == _FREEZE_TRIES - 1
         if not (transient or waits_briefly) and (is_late or not is_unsettled(tree_pids)):

@@ -163,7 +163,7 @@ async def _freeze_and_move(
                 await home.at("home-accepted")
                 frozen_at = time.monotonic()
                 await progress(MoveProgress("freeze"))
-                await _take_frozen(home, freezer, precopy, outsider_for, streamed=session.streamed)
+                await _take_frozen(home, freezer, precopy, outsider_for, session)
             source = FromOriginal(home, freezer, helper, precopy, progress)
             report = await hand_over(home, session, dispatch(session), source, freezer, frozen_at)
             await progress(MoveProgress("running"))
@@ -229,10 +229,11 @@ async def _commit(home: HomeState, session: HostSession, dispatcher: HomeDispatc
 
 
 async def _take_frozen(
-    home: HomeState, freezer: Freezer, precopy: Precopy, outsider_for: OutsiderFor, *, streamed: bool
+    home: HomeState, freezer: Freezer, precopy: Precopy, outsider_for: OutsiderFor, session: HostSession
 ) -> None:
     """Freeze the tree, and take over what it shares with other processes."""
-    home.record.waits = await freeze_settled(home.pid, freezer, home.tree_locks)
+    streamed, converts = session.streamed, session.destination.has_other_registers(home.spec.profile.processor)
+    home.record.waits = await freeze_settled(home.pid, freezer, home.tree_locks, converts_registers=converts)
     home.record.freezer = freezer.to_json()
     home.step(State.FROZEN)
     await home.at("home-frozen")

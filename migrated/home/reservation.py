@@ -8,12 +8,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
+import time
 from collections.abc import AsyncIterator
 from typing import Final
 
 import msgspec
 
-from migrated.core.compatibility import PROTOCOL
+from migrated.core.compatibility import PROTOCOL, clock_obstacle
+from migrated.core.errors import Incompatible
 from migrated.core.hints import Hints
 from migrated.home.state import HomeSpec, HomeState
 from migrated.linux.credentials import account_name
@@ -77,13 +79,18 @@ def reserve(
 
 async def _send(spec: HomeSpec, offer: GuestOffer, destination: Destination) -> Reservation:
     where = destination.address, destination.port, spec.identity, destination.node
+    asked_s = time.time()
     answer = await call(*where, "guest-offer", msgspec.to_builtins(offer), timeout_s=OFFER_TIMEOUT_S)
     try:
         ports = msgspec.convert(answer, Ports)
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
     hello = Hello(migration_id=offer.migration_id, token=offer.token, protocol=PROTOCOL)
-    return Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, spec.compress_memory)
+    made = Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, spec.compress_memory)
+    async with cancelling_on_failure(spec, made):
+        if why := clock_obstacle(destination.node, asked_s, ports.time_s, time.time()):
+            raise Incompatible(offer.pid, destination.node, why)
+    return made
 
 
 def _users(facts: ProcessStatus) -> list[tuple[int, str]]:

@@ -42,6 +42,7 @@ SO_PASSRIGHTS: Final = 83
 
 _FAN_CLOEXEC, _FAN_CLASS_CONTENT, _FAN_MARK_REMOVE, _FAN_OPEN_PERM = 0x1, 0x4, 0x2, 0x10000
 _RESTORE_IDS_GET: Final = 2
+_MADV_GUARD_INSTALL: Final = 102
 _AT_RSEQ_FEATURE_SIZE: Final = 27
 _SYS_USERFAULTFD: Final = 323
 _PAGE_IS_SOFT_DIRTY: Final = 1 << 55
@@ -91,7 +92,7 @@ class Feature(enum.Enum):
     """6.15: PAGEMAP_SCAN reports guard regions.
 
     Without it, a process that has some is refused.  If it made its first ones while away, a move to a third node fails
-    and it stays where it is.  6.13 and 6.14 have guard regions, but do not report them.
+    and it stays where it is.  6.13 and 6.14 have guard regions but do not report them, so they move nothing.
     """
     TIMER_RESTORE_IDS = "timer-restore-ids"
     """6.15: timer_create(2) can be told which id to use.
@@ -155,7 +156,12 @@ def problems() -> list[str]:
 
     Takes well under a millisecond and is not cached, so a module that was loaded since counts at once.
     """
-    return problems_of(os.uname().release, Path("/proc"), Path("/dev"))
+    found = problems_of(os.uname().release, Path("/proc"), Path("/dev"))
+    if _has_guard_regions() and not _probed(Feature.GUARD_REGION_SCAN):
+        found.append(
+            "this kernel hides the guard regions of a process, which a move would lose; boot Linux 6.15 or later"
+        )
+    return found
 
 
 def problems_of(release: str, proc: Path, dev: Path, search_path: str = "") -> list[str]:
@@ -200,6 +206,10 @@ def _eventfd_semaphore_info() -> bool:
 def _droppable_mappings() -> bool:
     mmap.mmap(-1, mmap.PAGESIZE, MAP_DROPPABLE).close()
     return True
+
+
+def _has_guard_regions() -> bool:
+    return bool(libc.madvise(None, ctypes.c_size_t(0), _MADV_GUARD_INSTALL) == 0)  # only the advice is checked
 
 
 def _pagemap_scan(categories: int = 0) -> bool:

@@ -77,4 +77,4 @@ def _replace_limits(images_dir: str) -> None:
                 limit.cur = limit.max = NO_DUMP_LIMIT
 
 
-CORE_DUMPS = Resource("core dumps", guest=GuestCoreDumps, placed=per_job(GuestCoreDumps))
+CORE_DUMPS = Resource("core_dumps", guest=GuestCoreDumps, placed=per_job(GuestCoreDumps))

@@ -1,4 +1,4 @@
-"""Finds the restrictions that /proc does not show and no move can carry: Landlock, MDWE and syscall user dispatch.
+"""Finds what /proc does not show and no move can carry: Landlock, MDWE, syscall user dispatch and MCL_FUTURE.
 
 The kernel shows Landlock's rules to nobody.  But a confined thread may not inspect a process outside its sandbox, so it
 is made to call kcmp(2) on a new process of its own user.
@@ -10,13 +10,15 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
+import mmap
 import os
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from migrated.core.reasons.staying import Why
-from migrated.core.x86 import Call
+from migrated.core.syscall_rules import SCRATCH_MARK
+from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.linux import fs_syscalls
 from migrated.linux.procfs import status_field, status_fields
 from migrated.probe.status import stat_fields
@@ -43,6 +45,8 @@ def sandbox_reason(outsider_for: OutsiderFor, pids: Sequence[int], freezer: Free
             return Why.USER_DISPATCH()
         if any(_denies_write_execute(main) for main, *_ in tree.values()):
             return Why.MDWE()
+        if any(_locks_future_memory(main) for main, *_ in tree.values()):
+            return Why.LOCKS_FUTURE_MEMORY()
         # Only root can confine a thread that lacks no_new_privs.  Such a sandbox is taken to cover its process.
         asked = (one for one in threads if one.tid in tree or status_field(one.tid, "NoNewPrivs") == "1")
         return NO_REASON if all(_may_inspect(one, outsider_for(one.tid)) for one in asked) else Why.LANDLOCK()
@@ -111,6 +115,24 @@ def _denies_write_execute(main: Tracee) -> bool:
         return False
     finally:
         main.put_back()
+
+
+def _locks_future_memory(main: Tracee) -> bool:
+    """A new page of such a process exceeds its limit on locked memory, or cannot be dropped."""
+    main.prepare()
+    try:
+        page = main.call(Call.MMAP, 0, PAGE_BYTES, 0, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, SCRATCH_MARK, 0)
+        try:
+            main.call(Call.MADVISE, page, PAGE_BYTES, mmap.MADV_DONTNEED)
+        finally:
+            main.call(Call.MUNMAP, page, PAGE_BYTES)
+    except InjectedCallFailed as error:
+        if error.errno not in (errno.EAGAIN, errno.EINVAL, errno.ENOMEM):
+            raise
+        return error.errno != errno.ENOMEM
+    finally:
+        main.put_back()
+    return False
 
 
 def _may_inspect(thread: Tracee, pid: int) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
 from functools import partial
 
 from migrated.core.dormant_memory import DormantMapping
@@ -18,7 +17,7 @@ from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
 from migrated.linux.guest_cgroup import is_guest
 from migrated.linux.process_title import is_debugger, is_helper
-from migrated.linux.procfs import fdinfo_field, read_mount_ids
+from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
@@ -40,10 +39,11 @@ from migrated.probe.status import (
 )
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
-from migrated.resources.interface.check import Check, Tables
+from migrated.resources.interface.check import Check
 from migrated.survey.dormant import dormant_numbers
 from migrated.survey.dormant_memory import dormant_memory
 from migrated.survey.size_limits import count_reasons, size_reasons
+from migrated.survey.uncarried import uncarried_reason
 from omprotocol.reason import Reason
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
@@ -116,7 +116,8 @@ class _TreeReading:
                 self._own[member.pid] = _own_reasons(member, self._tables[member.pid], checks)
         self._limits = [*limit_reasons({*tables, *self._zombies}, pid), *filter(None, [reserved_reason(self._tables)])]
         if for_move:
-            self._limits += [*_cpu_limit_reasons(tables), *_directory_lock_reasons(self._tables)]
+            for facts in (root, *members):
+                self._limits += filter(None, [uncarried_reason(facts, self._tables.get(facts.pid, []))])
 
     def survey(self, left: tuple[DormantMapping, ...]) -> Survey:
         """The survey if these mappings stay at home.  Raises ProcessVanished."""
@@ -154,7 +155,10 @@ class _TreeReading:
 
 def inherited_reasons(pid: int) -> list[Reason]:
     """The reasons that also hold for every program that `pid` starts, such as a sandbox.  Raises ProcessVanished."""
-    return [*_class_reasons(read_facts(pid)), *_namespace_reasons(pid), *_cpu_limit_reasons([pid])]
+    reasons = [*_class_reasons(read_facts(pid)), *_namespace_reasons(pid)]
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+        reasons += [Why.CPU_LIMIT()] if limits_cpu_time(read_rlimits(pid)) else []
+    return reasons
 
 
 def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
@@ -209,24 +213,6 @@ def _class_reasons(facts: ProcessStatus) -> list[Reason]:
     if group := filtered_group(facts.pid):
         reasons.append(Why.NETWORK_FILTER(group=group))
     return reasons
-
-
-def _cpu_limit_reasons(pids: Iterable[int]) -> list[Reason]:
-    for pid in pids:
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
-            if limits_cpu_time(read_rlimits(pid)):
-                return [Why.CPU_LIMIT()]
-    return []
-
-
-def _directory_lock_reasons(tables: Tables) -> list[Reason]:
-    """Its deputy would keep such a lock when the body has closed the directory."""
-    for pid, table in tables.items():
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended, or closed a descriptor
-            for entry in table:
-                if entry.kind == "directory" and fdinfo_field(pid, entry.fd, "lock"):
-                    return [Why.LOCKED_DIRECTORY(path=entry.target)]
-    return []
 
 
 def _namespace_reasons(pid: int) -> list[Reason]:

@@ -1,7 +1,7 @@
-"""Detects threads that are inside a signal handler, so that a move can wait for the handler to return.  Only reads.
+"""Detects threads that are inside a signal handler, so that a move can wait for its return.  Only reads.
 
 The registers of the interrupted code are in a frame on the stack, where no move adapts them.  They may point into the
-vdso, which differs between kernels, and the layout of the vector registers differs between processors.
+vdso, whose code and data differ between nodes, and the layout of the vector registers differs between processors.
 
 An old frame can survive in a variable that was never initialised.  So a frame counts only while the thread blocks a
 signal that it did not block before, as it does in any handler without SA_NODEFER.
@@ -13,40 +13,61 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterable
+import struct
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from migrated.core.errors import ProcessGone
+from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import status_field
-from migrated.probe.maps import read_layout, read_threads
+from migrated.probe.maps import Mapping, read_layout, read_threads
 from migrated.probe.status import read_syscall
+from migrated.ptrace.vdso import vdso_ranges
+from omprotocol.reason import NO_REASON, Reason
 
 _FRAME: Final = re.compile(rb"\x33\0\0\0\0\0\x2b\0.{16}(.{8})", re.DOTALL)
 """The fields cs, gs, fs and ss, which are the same for all 64-bit code, then err and trapno, and then oldmask."""
+_RIP_BEFORE_CS_BYTES: Final = 16
 _SEARCHED_BYTES: Final = 32 << 10
 
 
 def is_in_handler(pids: Iterable[int]) -> bool:
     """Whether a thread of the frozen processes is inside a signal handler, or may be."""
+    return any(map(_interrupted_addresses, pids))
+
+
+def handler_reason(pids: Iterable[int], *, converts_registers: bool) -> Reason:
+    """Why a handler of the frozen processes must return before a move; empty if none must.
+
+    `converts_registers`: the two processors differ in the layout of their vector registers.
+    """
     for pid in pids:
         with contextlib.suppress(ProcessGone, OSError):  # it has ended
-            if _has_frame(pid):
-                return True
-    return False
+            for address in _interrupted_addresses(pid):
+                if converts_registers or any(start <= address < end for start, end in vdso_ranges(pid)):
+                    return Why.IN_HANDLER()
+    return NO_REASON
 
 
-def _has_frame(pid: int) -> bool:
-    masks = {tid: mask for tid in read_threads(pid) if (mask := int(status_field(tid, "SigBlk"), 16))}
-    if not masks:
-        return False
-    mappings = read_layout(pid)
-    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+def _interrupted_addresses(pid: int) -> list[int]:
+    """Where each handler of the process will return to.  0 stands for a thread that cannot be examined yet."""
+    found: list[int] = []
+    with contextlib.suppress(ProcessGone, OSError):  # it has ended
+        masks = {tid: mask for tid in read_threads(pid) if (mask := int(status_field(tid, "SigBlk"), 16))}
+        mappings = read_layout(pid) if masks else []
         for tid, mask in masks.items():
-            if (state := read_syscall(tid)).is_running:  # it has only just been frozen
-                return True
-            top = state.stack_pointer
-            end = next((one.end for one in mappings if one.start <= top < one.end), top)
-            stack = os.pread(memory.fileno(), min(end - top, _SEARCHED_BYTES), top)
-            if any(mask & ~int.from_bytes(before, "little") for before in _FRAME.findall(stack)):
-                return True
-    return False
+            found += _frames_of(tid, mask, mappings)
+    return found
+
+
+def _frames_of(tid: int, mask: int, mappings: list[Mapping]) -> Iterator[int]:
+    if (state := read_syscall(tid)).is_running:  # it has only just been frozen
+        yield 0
+        return
+    top = state.stack_pointer
+    end = next((one.end for one in mappings if one.start <= top < one.end), top)
+    with open(f"/proc/{tid}/mem", "rb", buffering=0) as memory:
+        stack = os.pread(memory.fileno(), min(end - top, _SEARCHED_BYTES), top)
+    for frame in _FRAME.finditer(stack, _RIP_BEFORE_CS_BYTES):
+        if mask & ~int.from_bytes(frame[1], "little"):
+            yield struct.unpack_from("Q", stack, frame.start() - _RIP_BEFORE_CS_BYTES)[0]

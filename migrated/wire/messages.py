@@ -322,10 +322,12 @@ class Capture(Message, tag="Capture"):
     """From home: stop the tree and send its state, for a restore in place or, if `is_for_point`, a recovery point.
 
     `is_for_recall`: the tree cannot stay, even if none of its calls is held.
+    `converts_registers`: see `handler_reason`.
     """
 
     is_for_point: bool = False
     is_for_recall: bool = False
+    converts_registers: bool = False
 
 
 class Captured(Sectioned, tag="Captured"):
@@ -389,6 +391,7 @@ class SendOn(Message, tag="SendOn"):
     token: str
     streamed: bool = False
     may_compress: bool = False
+    converts_registers: bool = False
 
 
 class Dumped(Sectioned, tag="Dumped"):

@@ -41,11 +41,12 @@ class GuestOffer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ports(msgspec.Struct, frozen=True):
-    """The answer to an offer: the ports on which the new guest shim listens."""
+    """The answer to an offer: the ports on which the new guest shim listens, and its node's time of day."""
 
     control: _Port
     pages: _Port
     files: _Port
+    time_s: float
 
 
 class Reservation(msgspec.Struct, frozen=True):

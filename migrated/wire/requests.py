@@ -39,6 +39,10 @@ class Destination(msgspec.Struct, frozen=True):
         """Its number and address now.  The shims there still have certificates for `node`."""
         return locate(self.node_id, Whereabouts(self.node, self.address))
 
+    def has_other_registers(self, other: Processor | None) -> bool:
+        """Whether its processor is known to lay out the vector registers differently from `other`."""
+        return self.processor is not None and other is not None and self.processor.xsave != other.xsave
+
 
 class MoveRequest(msgspec.Struct, frozen=True, tag_field="op", tag="move"):
     """Move the tree to another node.  `hints` are for the balancer there.  The result is a MoveReport."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from typing import Final
 
 import msgspec
 
 from migrated.catch.description import JobOwner
-from migrated.core.compatibility import PROTOCOL, Profile
+from migrated.core.compatibility import PROTOCOL, Profile, clock_obstacle
 from migrated.linux.credentials import account_name
 from migrated.wire.messages import Hello
 from migrated.wire.offer import Ports, Reservation
@@ -79,9 +80,12 @@ async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reserv
         silence_s=spec.lease_s + spec.grace_s,
     )
     where = destination.address, destination.port, spec.identity, destination.node
+    asked_s = time.time()
     answer = await call(*where, STANDING_VERB, msgspec.to_builtins(offer), timeout_s=_TIMEOUT_S)
     try:
         ports = msgspec.convert(answer, Ports)
     except msgspec.ValidationError:
         raise MosixError("bad-message", f"Node {destination.node} answered the offer with no usable ports.") from None
+    if why := clock_obstacle(destination.node, asked_s, ports.time_s, time.time()):
+        raise MosixError("incompatible", f"No program starts on node {destination.node}: {why}.", 255)
     return Reservation(destination, hello, ports, "mfs", streamed=False)

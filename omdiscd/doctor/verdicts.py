@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from migrated.core.accepted_accounts import AcceptedAccounts, accepts
-from migrated.core.compatibility import Profile, crossing_waiver, dotted
+from migrated.core.compatibility import CLOCK_TOLERANCE_S, Profile, crossing_waiver, dotted
 from migrated.core.processor import lacking
 from omdiscd.configuration.config import NetworkSection
 from omdiscd.core.admin import AdminSettings
@@ -16,7 +16,6 @@ from omdiscd.doctor.finding import Finding, judged
 
 USERS_MAX = 5000
 _SHOWN = 3
-_CLOCK_TOLERANCE_S = 2.0
 UserNames = Annotated[list[tuple[int, Annotated[str, msgspec.Meta(max_length=64)]]], msgspec.Meta(max_length=USERS_MAX)]
 """The uid and name of each ordinary account."""
 _SWITCHES = {
@@ -110,10 +109,10 @@ def clocks(own_s: tuple[float, float], theirs_s: tuple[float, float] | None) -> 
     if theirs_s is None:
         return Finding("clock", "skipped", "its release does not tell the time")
     difference_s, direction = max((own_s[0] - theirs_s[0], "behind"), (theirs_s[1] - own_s[1], "ahead of"))
-    if difference_s <= _CLOCK_TOLERANCE_S:
-        return Finding("clock", "ok", f"the same time, within {_CLOCK_TOLERANCE_S:g} s")
+    if difference_s <= CLOCK_TOLERANCE_S:
+        return Finding("clock", "ok", f"the same time, within {CLOCK_TOLERANCE_S:g} s")
     why = (
-        f"its clock is {difference_s:.0f} s {direction} this node's, so the time jumps for a job that moves; "
+        f"its clock is {difference_s:.0f} s {direction} this node's, so no job moves there; "
         "synchronise both, as with `timedatectl set-ntp true`"
     )
     return Finding("clock", "failed", why)

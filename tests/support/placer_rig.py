@@ -16,6 +16,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -217,7 +218,7 @@ class PlacerRig:
         self._shims[spec.migration_id] = self.standing
         self.gate = self._cleanup.enter_context((self.host_dir / STANDING / spec.migration_id / GATE).open("wb"))
         fcntl.flock(self.gate, fcntl.LOCK_EX)
-        return dict(json.loads(ports))
+        return dict(json.loads(ports), time_s=time.time())
 
     async def _fate(self, _: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return {"fate": "running" if self._shims[args["migration_id"]].returncode is None else "ran"}

@@ -1,4 +1,4 @@
-"""The rows of docs/differences.md that need a setting of the whole machine, or another processor."""
+"""The rows of docs/differences.md, and the refusals, that need a setting of the whole machine, or another processor."""
 
 from tests.vm.machine import PROGRAMS, WORKER
 from tests.vm.pair import Pair, on
@@ -45,14 +45,12 @@ def test_a_guest_is_not_swapped(pair: Pair) -> None:
 
 
 @on("intel+amd")
-def test_a_handler_that_outlasts_a_move_loses_the_upper_half_of_a_vector_register(pair: Pair) -> None:
-    """The frame has room for the protection keys of node 2, so the kernel of node 1 restores only its SSE part."""
+def test_no_move_between_unequal_processors_is_made_in_a_handler(pair: Pair) -> None:
+    """The frame has room for the protection keys of node 2, so the kernel of node 1 would restore only its SSE part."""
     host, home = pair
-    for is_moved, upper_half in ((False, "ff" * 16), (True, "00" * 16)):
-        job = home.start(f"mosrun --no-recovery python3 {PROGRAMS}/waits_in_handler.py")
-        job.wait_for_line("ready")
-        wait_for("its handler", lambda job=job: home.root(f"cat /proc/{job.pid}/syscall").startswith("34 "))
-        if is_moved:
-            job.migrate(host.number)
-        job.signal("USR1")
-        assert job.wait_for_line("ymm8") == f"ymm8 {'ff' * 16}{upper_half}"
+    job = home.start(f"mosrun --no-recovery python3 {PROGRAMS}/waits_in_handler.py")
+    job.wait_for_line("ready")
+    wait_for("its handler", lambda: home.root(f"cat /proc/{job.pid}/syscall").startswith("34 "))
+    assert "a signal handler has interrupted code" in home.run(f"migrate {job.pid} {host.number}").output
+    job.signal("USR1")
+    assert job.wait_for_line("ymm8") == f"ymm8 {'ff' * 32}"

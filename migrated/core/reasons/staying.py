@@ -41,6 +41,10 @@ class Why(Catalog):
     TRACED_AWAY = "{name} is traced", _DETACH
     CPU_LIMIT = "it has a limit on its CPU time, which each node would count anew", "Start it without ulimit -t."
     LOCKED_DIRECTORY = "it holds a lock on the directory {path}", "It can move once it has released the lock."
+    NOTIFIED_DIRECTORY = "it has asked for signals about the directory {path}", "It can move once it has closed that."
+    CPU_TIMER = "it has a timer on its CPU time, which each node would count anew", _LATER
+    NOT_DUMPABLE = "it is not dumpable, so its memory is not for others to see", _LATER
+    LOCKS_FUTURE_MEMORY = "it locks all its future memory (mlockall)", _START_THERE
     REAL_TIME = (
         "it has a real-time scheduling policy",
         "It can move with a normal policy: chrt --other --pid 0 {pid}.",
@@ -79,6 +83,10 @@ class Why(Catalog):
     MPI_RANK = (
         "it is an MPI rank, which can move by itself if the job is started with mosrun --mpi",
         "Start the job with mosrun --mpi.",
+    )
+    IN_HANDLER = (
+        "a signal handler has interrupted code that could not go on with the other node's clock or registers",
+        _MOMENT,
     )
     FAULT_PENDING = "its thread {tid} is about to handle a fault", _MOMENT
 

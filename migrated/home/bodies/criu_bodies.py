@@ -85,8 +85,9 @@ class FromHost:
     progress: ReportProgress
 
     async def make(self, move: Move, session: HostSession, dispatcher: HomeDispatcher) -> int:
-        assert move.source is not None
         home, target = self.home, session.destination
+        assert move.source is not None
+        assert home.session is not None
         await self.progress(MoveProgress("copy"))
         await home.before_freeze(move.source, is_dumped=True)
         move.source.link.post(
@@ -98,6 +99,7 @@ class FromHost:
                 token=session.token,
                 streamed=session.streamed,
                 may_compress=session.may_compress,
+                converts_registers=target.has_other_registers(home.session.destination.processor),
             )
         )
         dumped, move.images = await home.request.cancellation.during(receive_dumped(self.old, dispatcher.heartbeats))

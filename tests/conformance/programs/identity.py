@@ -280,6 +280,7 @@ def dropped() -> None:
     os.setgroups([])
     os.setresgid(1000, 1000, 1000)
     os.setresuid(1000, 1000, 1000)
+    libc.prctl(4, 1, 0, 0, 0)  # PR_SET_DUMPABLE, or it would stay
     os.chdir("/tmp")
     for _ in turns():
         equal((os.getresuid(), os.getresgid(), os.getgroups()), ((1000,) * 3, (1000,) * 3, []))

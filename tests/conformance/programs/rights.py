@@ -269,6 +269,7 @@ def replaced_library() -> None:
     os.setgroups([])
     os.setresgid(1000, 1000, 1000)
     os.setresuid(1000, 1000, 1000)
+    libc.prctl(4, 1, 0, 0, 0)  # PR_SET_DUMPABLE, or it would stay
     for _ in turns():
         equal(mapped[:], b"old" * 5000)
         with open("library", "rb") as file:
@@ -296,6 +297,7 @@ def daemon() -> None:
     os.setgroups([])
     os.setresgid(1000, 1000, 1000)
     os.setresuid(1000, 1000, 1000)
+    libc.prctl(4, 1, 0, 0, 0)  # PR_SET_DUMPABLE, or it would stay
     for turn in turns():
         os.write(log, b"%d\n" % turn)
         equal(os.pread(log, 100, 0), b"".join(b"%d\n" % each for each in range(1, turn + 1)))

@@ -231,6 +231,7 @@ def executed_privileged() -> None:
         return
     equal(os.getresuid(), (1000, 0, 0))
     os.setresuid(1000, 1000, 1000)  # or its user could not move it
+    ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)  # PR_SET_DUMPABLE, or it would stay
     for _ in turns():
         equal((os.getresuid(), os.path.basename(os.readlink("/proc/self/exe"))), ((1000,) * 3, "privileged"))
 

@@ -118,10 +118,6 @@ CASES = {
     ],
     "limit-at-home": ["0", "resource.setrlimit(7, (777, 777))", "$ grep -qw 777 /proc/PID/limits"],
     "code-pages": ["0", "' r-xp 00000000 00:00 0 \\n' not in open('/proc/self/maps').read()"],
-    "future-lock": [
-        "checked(libc.mlockall(2))",
-        "libc.madvise(ctypes.c_long(libc.mmap(0, 4096, 3, 0x22, -1, 0)), 4096, 4) == -1",  # MADV_DONTNEED
-    ],
     "pipe-inode": ["(inode := os.fstat(1).st_ino)", "os.fstat(1).st_ino == inode"],
     "mount-id": [
         "(name := '/proc/self/fdinfo/%d' % os.open('/tmp', 0)), (info := open(name).read())",

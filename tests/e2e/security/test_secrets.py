@@ -10,12 +10,13 @@ from collections.abc import Iterator
 import pytest
 
 from omlab.cluster import Cluster
-from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from omlab.node import Node, NodeProcess
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, start
+from tests.support.placed_lab import is_placed, placed_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 _PATTERN = "/proc/sys/kernel/core_pattern"
-_JOB = PYTHON, "/tmp/evaluator.py"
+_JOB, _LIMITED = (PYTHON, "/tmp/evaluator.py"), ("prlimit", "--core=8192:16384")
 _KERNEL_LIMIT = "[line.split()[4] for line in open('/proc/self/limits') if 'core' in line][0]"
 
 
@@ -29,18 +30,25 @@ def seeing_pattern(node: Node, pattern: str) -> Iterator[None]:
         node.run(["umount", "--lazy", _PATTERN])
 
 
-@pytest.mark.parametrize("way", ["moved", "moved on", "placed"])
-def test_a_guest_dumps_no_core_to_a_program_and_keeps_its_own_limit(cluster: Cluster, home: Node, way: str) -> None:
-    launcher = ("mosrun", "-2") if way == "placed" else ()
-    with (
-        seeing_pattern(cluster.nodes[2], "|/bin/true"),
-        start(home, "prlimit", "--core=8192:16384", *launcher, *_JOB, user="om") as job,
-    ):
-        for node in {"moved": [2], "moved on": [2, 3], "placed": []}[way]:
+def has_no_dump_and_its_own_limit(job: NodeProcess) -> bool:
+    own_limit = "import resource; resource.getrlimit(resource.RLIMIT_CORE)"
+    return [ask(job, line) for line in (_KERNEL_LIMIT, own_limit, _KERNEL_LIMIT)] == ["1", "(8192, 16384)", "8192"]
+
+
+@pytest.mark.parametrize("hosts", [[2], [2, 3]])
+def test_a_guest_dumps_no_core_to_a_program(cluster: Cluster, home: Node, hosts: list[int]) -> None:
+    with seeing_pattern(cluster.nodes[2], "|/bin/true"), start(home, *_LIMITED, *_JOB, user="om") as job:
+        for node in hosts:
             migrate(home, job, node)
-        assert ask(job, _KERNEL_LIMIT) == "1"
-        assert ask(job, "import resource; resource.getrlimit(resource.RLIMIT_CORE)") == "(8192, 16384)"
-        assert ask(job, _KERNEL_LIMIT) == "8192"
+        assert has_no_dump_and_its_own_limit(job)
+
+
+def test_a_placed_job_dumps_no_core_to_a_program(run_label: str) -> None:
+    with placed_lab(f"{run_label}-cores") as lab, seeing_pattern(lab.host, "|/bin/true"):
+        lab.home.path_of(_JOB[1]).write_bytes((PROGRAMS / "evaluator.py").read_bytes())
+        with start(lab.home, *_LIMITED, "mosrun", "-2", *_JOB, user="om") as job:
+            assert is_placed(lab.home, job.pid)
+            assert has_no_dump_and_its_own_limit(job)
 
 
 def test_a_crash_on_such_a_host_ends_the_job_as_at_home(cluster: Cluster, home: Node) -> None:

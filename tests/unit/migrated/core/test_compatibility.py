@@ -10,6 +10,7 @@ from migrated.core.compatibility import (
     PROBLEM_CHARACTERS,
     PROTOCOL,
     Profile,
+    clock_obstacle,
     decode_profile,
     encode_profile,
     obstacle,
@@ -105,3 +106,9 @@ async def test_the_host_judges_the_offer_itself(changes, words):
 
 async def test_a_uid_that_no_account_of_the_host_has_is_admitted():
     await admit(offer(users=[[0, "root"], [3_999_999_999, "alice"]]), 1, 2, node())
+
+
+def test_a_host_needs_the_same_time_of_day_and_a_delay_is_no_difference() -> None:
+    assert clock_obstacle(2, 100.0, 125.0, 130.0) == clock_obstacle(2, 100.0, 99.5, 100.1) == ""
+    assert "node 2 is 3 s ahead of" in clock_obstacle(2, 100.0, 103.1, 100.1)
+    assert "node 2 is 60 s behind" in clock_obstacle(2, 100.0, 40.0, 100.1)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import fcntl
 import functools
 import multiprocessing
 import os
+import resource
 import socket
 import sqlite3
 import subprocess
@@ -120,6 +122,13 @@ def _semaphore() -> contextlib.AbstractContextManager[object]:
     return multiprocessing.get_context("fork").Lock()
 
 
+def _limit_itself() -> None:
+    """As `ulimit -t` does, and a program that holds keys."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    resource.setrlimit(resource.RLIMIT_CPU, (_FOR_EVER_S, _FOR_EVER_S))
+    ctypes.CDLL(None).prctl(4, 0, 0, 0, 0)  # PR_SET_DUMPABLE
+
+
 def _taking_turns(locked: Callable[[], contextlib.AbstractContextManager[object]], *, needs_fork: bool = False) -> Task:
     def prepare() -> None:
         turns.prepare()
@@ -202,6 +211,7 @@ TASKS = {
     "temporary": Task(_through_temporary_file),
     "vfork-exec": Task(_through_program),
     "fork-exec": Task(functools.partial(_through_program, before_exec=os.setsid)),
+    "limited-child": Task(functools.partial(_through_program, before_exec=_limit_itself)),
     "turns-by-flock": _taking_turns(functools.partial(_flock_of_another_file, None)),
     "turns-by-file": _taking_turns(functools.partial(_lock_file, None)),
     "turns-by-semaphore": _taking_turns(_semaphore, needs_fork=True),
