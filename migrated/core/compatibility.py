@@ -15,7 +15,11 @@ PROTOCOL: Final = 3
 A job leaves only for a node with the same version.  Raise it in each release that changes any of these.
 """
 PREVIOUS_PROTOCOL: Final = 2
-"""The version of the previous release.  Its home shims outlive an upgrade, and may then ask for a local guest."""
+"""The version of the previous release.  Its home shims outlive an upgrade.
+
+If a restore in place is difficult, such a shim offers the process to its own node.  It overcomes the difficulty only
+after a guest shim there has reported a failure, so that offer is accepted, and the guest shim fails at once.
+"""
 CLOCK_TOLERANCE_S: Final = 1.0
 """The most by which the time of day on a host may differ from home's."""
 PROBLEM_CHARACTERS: Final = 160

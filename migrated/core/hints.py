@@ -17,9 +17,8 @@ class Hints(msgspec.Struct, frozen=True):
 
     `ask_id`: the id of the balancer's request that the target node has granted.  `cpu_s`, `age_s`: the process's CPU
     time, scaled to the standard processor, and its age.  `left`: the nodes it has left, and how many seconds ago.
-    `locked` and the decay of its statistics are set by its user.  `with_children`, for a move home: restore the
-    children that it has forked away in place too, or leave the tree where it is.  `is_urgent`: it could use
-    up its node's memory if it ran on during the move.  `asked_cpus`, `asked_bytes`: its share of what its Slurm job
+    `locked` and the decay of its statistics are set by its user.  `is_urgent`: it could use up its node's memory if
+    it ran on during the move.  `asked_cpus`, `asked_bytes`: its share of what its Slurm job
     has asked for.  `launchers`: the members of its tree that must come home before they start another process.
     """
 
@@ -31,7 +30,6 @@ class Hints(msgspec.Struct, frozen=True):
     decay: Literal["cpujob", "iojob", "slow", "fast", "own"] = "slow"
     own_rate: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 975
     own_interval_s: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 2
-    with_children: bool = False
     is_urgent: bool = False
     asked_cpus: Annotated[int, msgspec.Meta(ge=0, le=1 << 30)] = 0
     asked_bytes: Annotated[float, msgspec.Meta(ge=0)] = 0.0

@@ -21,7 +21,7 @@ SHARED: Final = "it has much shared or locked memory"
 RECALLED: Final = "it was recalled"
 GROWING: Final = "it grows, and its node is running out of memory"
 RETRIED: Final = "earlier attempts failed"
-NOT_IN_PLACE: Final = "it may not be able to return in place"
+NOT_IN_PLACE: Final = "its deputies have no room for the rounds"
 
 _ROUNDS_MAX: Final = 8
 _BRIEF_S: Final = 0.02

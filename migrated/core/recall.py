@@ -26,7 +26,6 @@ class Cause(enum.StrEnum):
     NAMESPACE = "namespace"
     SECCOMP = "seccomp"
     DESCRIPTOR = "descriptor"
-    RELAYED_DESCRIPTOR = "relayed-descriptor"
     PRECAUTION = "precaution"
     """The call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"
@@ -41,8 +40,6 @@ class Cause(enum.StrEnum):
     """No call waits, but the tree is frozen."""
     INSTRUCTION = "instruction"
     """The name is the address of the instruction."""
-    HOME_PATH = "home-path"
-    """Of a local guest only, whose /proc and /dev/pts are its own."""
     NATIVE = "native"
     """The name is the argument of the new program."""
     SHARED_WATCH = "shared-watch"
@@ -66,15 +63,13 @@ class RecallRule(NamedTuple):
 
     `text`: the explanation for the user; {name} is the file, command or action.  `error`: what happens if the process
     cannot come home: ENDS_JOB, RUNS_AWAY, or an errno that the callers of this system call expect.  `is_retried`:
-    whether the process first waits for further attempts.  `is_optional`: it waits less.  `needs_place`: the call does
-    not work in a local guest either, only after a restore in place.
+    whether the process first waits for further attempts.  `is_optional`: it waits less.
     """
 
     text: str
     error: int = ENDS_JOB
     is_retried: bool = True
     is_optional: bool = False
-    needs_place: bool = False
 
 
 RULES: Final = {
@@ -85,16 +80,13 @@ RULES: Final = {
     Cause.IO_URING: RecallRule("it was about to create an io_uring", errno.ENOSYS, is_optional=True),
     Cause.AMX: RecallRule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP),
     Cause.PROGRAM_32_BIT: RecallRule("it was about to start the 32-bit program {name}", RUNS_AWAY, False),
-    Cause.COMMAND: RecallRule("it started the openMosix command {name}", errno.EREMOTE, False, needs_place=True),
+    Cause.COMMAND: RecallRule("it started the openMosix command {name}", errno.EREMOTE, False),
     Cause.HPC_TREE: RecallRule("it was about to use the hpc tree"),
     Cause.CLUSTER_FILES: RecallRule("it was about to use /mfs, which its host cannot provide"),
     Cause.SYSTEM_CALL: RecallRule("it was about to {name}"),
-    Cause.NAMESPACE: RecallRule("it was about to {name}", needs_place=True),
+    Cause.NAMESPACE: RecallRule("it was about to {name}"),
     Cause.SECCOMP: RecallRule("it was about to use a seccomp filter", RUNS_AWAY, is_optional=True),
     Cause.DESCRIPTOR: RecallRule("it was about to pass a descriptor to a process at home"),
-    Cause.RELAYED_DESCRIPTOR: RecallRule(
-        "it was about to pass on a relayed descriptor", RUNS_AWAY, False, needs_place=True
-    ),
     Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
     Cause.WORKERS: RecallRule("it ran several busy processes at once", RUNS_AWAY, is_optional=True),
@@ -102,17 +94,13 @@ RULES: Final = {
     Cause.EXECUTED: RecallRule("another process executed {name}, which it had written", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
-    Cause.HOME_PATH: RecallRule("it was about to {name}", RUNS_AWAY, False, needs_place=True),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
     Cause.RECORD_LOCK: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.NEW_NAME: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
-    Cause.SHARED_MEMORY: RecallRule("it was about to use {name}", needs_place=True),
+    Cause.SHARED_MEMORY: RecallRule("it was about to use {name}"),
     Cause.NEXT_COMMAND: RecallRule("{name}, which had left with its children, was about to start another", RUNS_AWAY),
     Cause.SHARED_WATCH: RecallRule(
-        "it was about to watch with epoll a descriptor that a process at home shares",
-        RUNS_AWAY,
-        is_optional=True,
-        needs_place=True,
+        "it was about to watch with epoll a descriptor that a process at home shares", RUNS_AWAY, is_optional=True
     ),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()

@@ -10,7 +10,6 @@ offset of the hooks' `syscall` instruction, because a signal handler inherits th
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import struct
 from collections.abc import Callable, Iterable, Sequence
@@ -19,7 +18,6 @@ from typing import Final, NamedTuple
 from migrated.core.descriptor_uses import BY_ARGUMENT, INDIRECT
 from migrated.core.memory_uses import FEWER_ADDRESSES, NESTED, REGISTERS
 from migrated.core.page_runs import Run
-from migrated.core.recall import Cause
 from migrated.core.syscall_rules import (
     HOOK_MARK,
     HOOK_PAGE_OFFSET,
@@ -29,16 +27,11 @@ from migrated.core.syscall_rules import (
     ByArgument,
     ByOption,
     ByProcess,
-    Recall,
     Rule,
     is_intercepted,
 )
 from migrated.core.syscall_table import (
-    ANYWHERE,
-    KEEP_LOCAL_GUEST,
-    LOCAL_OPTION,
     LOOKUPS,
-    MAY_CONFINE,
     RECALL,
     STATS_OPTION,
     TABLE,
@@ -66,7 +59,6 @@ _PASSED_IF_INJECTED: Final = (
 """The calls that PASS_MARK lets pass.  A guest can set the mark too, so none may reach beyond the jail's namespaces."""
 _PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction openat2"
 """The calls that HOOK_MARK lets pass."""
-_NO_CAUSE_AT_HOME: Final = (Cause.SYSTEM_CALL, Cause.MESSAGE_QUEUE, Cause.IO_URING)
 Entries = Callable[[int], tuple[str, Rule]]
 """Gives the name and rule of a system call by its number."""
 
@@ -86,7 +78,7 @@ _INTERCEPTED: Final = (_Instruction(_JUMP, -2),)
 
 
 def compile_filter(
-    own_ids: Sequence[int], unborn: range, options: frozenset[str], *, allows_i386: bool, entries: Entries = entry_for
+    own_ids: Sequence[int], unborn: range, options: frozenset[str], entries: Entries = entry_for
 ) -> bytes:
     """Build a filter that intercepts each call whose verdict requires it.
 
@@ -94,17 +86,17 @@ def compile_filter(
     `options`: see ByOption.  `entries`: the table.
     """
     own = _own_ids(own_ids[:_IDS_MAX], unborn)
-    rules = _rules(options, allows_i386, entries, len(own))
+    rules = _rules(options, entries, len(own))
     return rules + _pack((*own, *_notify_unless_marked()))
 
 
 @functools.lru_cache(maxsize=16)
-def _rules(options: frozenset[str], allows_i386: bool, entries: Entries, own_ids_length: int) -> bytes:
+def _rules(options: frozenset[str], entries: Entries, own_ids_length: int) -> bytes:
     """The program up to the two blocks at its end."""
     rules = (
         _Instruction(_LOAD, _ARCHITECTURE_AT),
         _Instruction(_IF_EQUAL, X86_64, 1),
-        *(_ALLOWED if allows_i386 else _INTERCEPTED),
+        *_INTERCEPTED,
         *_by_number(options, entries),
     )
     starts = {_TO_OWN_IDS[0]: len(rules), _INTERCEPTED[0]: len(rules) + own_ids_length}
@@ -166,23 +158,13 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     """The code for all calls of x86-64.  Consecutive numbers with the same code share it."""
     runs: list[tuple[int, _Code]] = []
     for number in range(max(TABLE) + 1):
-        rule = entries(number)[1]
-        code = _compile(_at_home(rule) if LOCAL_OPTION in options and number not in MAY_CONFINE else rule, options)
+        code = _compile(entries(number)[1], options)
         if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
             code = (*_intercept_own_code(), *code)
         if not runs or runs[-1][1] != code:
             runs.append((number, code))
     runs.append((max(TABLE) + 1, _compile(RECALL, options)))
     return (_Instruction(_LOAD, _NUMBER_AT), *_search(runs))
-
-
-def _at_home(rule: Rule) -> Rule:
-    """The rule for a local guest.  Some of these calls can block, so the hooks could not tell a false EINTR."""
-    if isinstance(rule, ByArgument):
-        cases = {values: _at_home(case) for values, case in rule.cases.items()}
-        return dataclasses.replace(rule, cases=cases, otherwise=_at_home(rule.otherwise))
-    works_at_home = isinstance(rule, Recall) and rule.cause in _NO_CAUSE_AT_HOME
-    return ANYWHERE if works_at_home and rule not in KEEP_LOCAL_GUEST else rule
 
 
 def _intercept_own_code() -> _Code:

@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.core.inet_options import SETTABLE
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import INT, QUESTION_FLAGS, ByArgument, ByOption, ByProcess, Recall, Rule, Works
+from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Works
 from omprotocol.home_marker import MARKER_PID
 
 FOREIGN: Final = -1
@@ -24,7 +24,6 @@ NO_EXEC_PID: Final = MARKER_PID + 3
 """The same for a new program that has loaded code from a mount that is noexec at home."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
-LOCAL_OPTION: Final = "local"
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -129,15 +128,13 @@ _TASK: Final = ByArgument(
     mask=_A_VFORK | _A_THREAD | _CLONE_PARENT,
 )
 _CLONE: Final = _if_any(0, _CLONE_NEW_ANY, NEW_NAMESPACE, _TASK)
-KEEP_LOCAL_GUEST: Final = (NEW_NAMESPACE, _SHARING_TASK)
-"""These calls work in a local guest, which could then not be restored in place.  There they cause a precaution."""
 _CLONE3: Final = Recall(Cause.PRECAUTION)
 """Its flags are in memory, which a filter cannot read.  The guest shim reads them, and applies the rule of clone(2)."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
 """Such a process could not be captured.  The guest shim lets any other thread exit; processes use exit_group(2)."""
-_SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ByOption(LOCAL_OPTION, ANYWHERE)))
+_SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ANYWHERE))
 """A new handler could make intercepted calls fail, unless the process has hooks that repeat them."""
-_NEW_PROGRAM: Final = ByOption(STATS_OPTION, ByOption(LOCAL_OPTION, ANYWHERE))
+_NEW_PROGRAM: Final = ByOption(STATS_OPTION, ANYWHERE)
 """Tells the guest shim of a program that needs hooks."""
 _SECCOMP: Final = Recall(Cause.SECCOMP)
 _PRCTL: Final = ByArgument(
@@ -238,7 +235,7 @@ def _open(flags: int) -> Rule:
 
 
 _STAT: Final = ByOption(STATS_OPTION, AT_HOME)
-_STAT_AT: Final = ByOption(STATS_OPTION, ByArgument(3, {(QUESTION_FLAGS,): ByOption(LOCAL_OPTION, AT_HOME)}, AT_HOME))
+_STAT_AT: Final = ByOption(STATS_OPTION, AT_HOME)
 _POLL: Final = ByOption(POLLS_OPTION, ANYWHERE)
 _AIO: Final = Recall(Cause.SYSTEM_CALL, "use Linux AIO")
 _SIGNAL_DRIVEN: Final = Recall(Cause.SYSTEM_CALL, "ask for signals about a descriptor")
@@ -396,7 +393,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     56: ("clone", _CLONE),
     57: ("fork", ANYWHERE),
     58: ("vfork", ANYWHERE),
-    59: ("execve", ByOption(LOCAL_OPTION, AT_HOME)),
+    59: ("execve", AT_HOME),
     60: ("exit", _EXIT),
     61: ("wait4", ANYWHERE),
     62: ("kill", ByProcess(0, EMULATED)),
@@ -659,7 +656,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     319: ("memfd_create", _MEMFD),
     320: ("kexec_file_load", RECALL),
     321: ("bpf", RECALL),
-    322: ("execveat", ByOption(LOCAL_OPTION, AT_HOME)),
+    322: ("execveat", AT_HOME),
     323: ("userfaultfd", RECALL),
     324: ("membarrier", ANYWHERE),
     325: ("mlock2", _MLOCK2),
@@ -740,5 +737,3 @@ def entry_for(number: int) -> tuple[str, Rule]:
 LOOKUPS: Final = numbers_of("execve openat newfstatat readlinkat faccessat statx faccessat2")
 """execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
 they come from OWN_CODE, which in Go makes all system calls."""
-MAY_CONFINE: Final = numbers_of("prctl landlock_create_ruleset landlock_restrict_self")
-"""The shim of a local guest must know of them."""

@@ -15,10 +15,13 @@
 * linkat(2): CRIU gives an open file that has lost its name a new link in the user's directory, and removes that link
   again if the process is left running.  No restore can use it (images/hard_links.py), so the call only appears to
   succeed.  Otherwise the directory's times would change, and inotify would report the link.
+* getsockopt(2) TCP_INFO, poll(2): CRIU refuses a TCP socket of another network namespace unless that is closed.  A
+  restore in place makes such sockets.  They appear to be closed, and get their states back in the images
+  (images/tcp.py).
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
 
 All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c,
-criu/ipc_ns.c and criu/files-reg.c.
+criu/ipc_ns.c, criu/sk-inet.c and criu/files-reg.c.
 """
 
 from __future__ import annotations
@@ -29,9 +32,12 @@ import errno
 import fcntl
 import functools
 import os
+import select
+import socket
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
@@ -41,15 +47,17 @@ from migrated.linux.disks.file_systems import file_system_of
 from migrated.linux.kernel_features import PAGEMAP_SCAN
 from migrated.linux.libc import libc
 from migrated.linux.poll import readable
-from migrated.linux.procfs import read_path_argument, status_fields
+from migrated.linux.procfs import read_memory, read_path_argument, status_fields
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer_with_descriptor
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.maps import SMAPS, smaps_without
+from migrated.probe.sockets.state import CLOSED, copy_socket, is_of_other_namespace, is_tcp_or_udp
 from migrated.ptrace.fd_state import read_limits
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP, _SYS_IOCTL = 317, 302, 101, 231, 16
 _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
-_FIRST_AT, _SECOND_AT, _OPTIONS_AT = 16, 24, 40
+_FIRST_AT, _SECOND_AT, _THIRD_AT, _OPTIONS_AT = 16, 24, 32, 40
+_SYS_GETSOCKOPT, _SYS_POLL, _POLL_FD = 55, 7, struct.Struct("ihh")
 _SCAN_RANGE, _SCAN_RANGE_AT = struct.Struct("QQ"), 16  # in struct pm_scan_arg; walk_end follows
 _Ranges = Mapping[int, Sequence[Run]]
 _Numbers = Mapping[int, Collection[int]]
@@ -163,6 +171,8 @@ def _filter(calls: Sequence[int], *, scans: bool, opens: bool) -> list[tuple[int
         (_RETURN, 0, 0, _USER_NOTIF),
     ]
     return [
+        *_notify_if(_SYS_GETSOCKOPT, socket.IPPROTO_TCP, socket.TCP_INFO),
+        *_notify_if(_SYS_POLL, 1, 0),  # one descriptor, and no wait
         *(scan if scans else ()),
         *(relative_open if opens else ()),
         (_LOAD, 0, 0, 0),  # the number of the call
@@ -180,6 +190,19 @@ def _filter(calls: Sequence[int], *, scans: bool, opens: bool) -> list[tuple[int
         (_LOAD, 0, 0, _OPTIONS_AT),
         (_JUMP_IF_SET, 1, 0, _SUSPEND_SECCOMP),
         (_RETURN, 0, 0, _ALLOW),
+        (_RETURN, 0, 0, _USER_NOTIF),
+    ]
+
+
+def _notify_if(call: int, second: int, third: int) -> list[tuple[int, int, int, int]]:
+    """The instructions that intercept a call if it has these arguments."""
+    return [
+        (_LOAD, 0, 0, 0),
+        (_JUMP_IF_EQUAL, 0, 5, call),
+        (_LOAD, 0, 0, _SECOND_AT),
+        (_JUMP_IF_EQUAL, 0, 3, second),
+        (_LOAD, 0, 0, _THIRD_AT),
+        (_JUMP_IF_EQUAL, 0, 1, third),
         (_RETURN, 0, 0, _USER_NOTIF),
     ]
 
@@ -215,6 +238,10 @@ def _answer_all(listener: int, control_fd: int, omissions: _Omissions) -> None:
                 if _open_without_mappings(listener, opening, omissions.unmapped):
                     continue
                 answer = _CONTINUE
+            elif call == _SYS_GETSOCKOPT:
+                answer = _answer_tcp_info(caller, arguments)
+            elif call == _SYS_POLL:
+                answer = _answer_poll(caller, arguments)
             elif call == _SYS_LINKAT:
                 answer = _answer_link(caller, arguments)
             elif call == _SYS_PRLIMIT64:
@@ -315,6 +342,29 @@ def _answer_ipc(caller: int, call: int, arguments: list[int], shown: Mapping[str
     struct.pack_into("i", status, count_offset, len(ids))
     _write(caller, arguments[at + 1], status.raw[:_COUNTS_BYTES])
     return result, 0, 0
+
+
+def _answer_tcp_info(caller: int, arguments: list[int]) -> _Answer:
+    """The state is the first byte of struct tcp_info, and all that CRIU reads of such a socket's."""
+    if not _appears_closed(caller, arguments[0]):
+        return _CONTINUE
+    _write(caller, arguments[3], bytes([CLOSED]))
+    return 0, 0, 0
+
+
+def _answer_poll(caller: int, arguments: list[int]) -> _Answer:
+    fd, wanted, _ = _POLL_FD.unpack(read_memory(caller, arguments[0], _POLL_FD.size))
+    if not _appears_closed(caller, fd):
+        return _CONTINUE
+    _write(caller, arguments[0], _POLL_FD.pack(fd, wanted, select.POLLHUP))
+    return 1, 0, 0
+
+
+def _appears_closed(caller: int, fd: int) -> bool:
+    if not Path(f"/proc/{caller}/fd/{fd}").is_socket():
+        return False
+    with copy_socket(caller, fd) as sock:
+        return is_tcp_or_udp(sock) and is_of_other_namespace(sock, caller)
 
 
 def _write(pid: int, address: int, data: bytes) -> None:

@@ -113,7 +113,7 @@ class HomeShims:
         return {pid for pid, _ in self._moves}
 
     def entry(self, pid: int) -> Away | None:
-        """Return the entry of the tree whose root is `pid`, if it has a shim.  That includes a local guest."""
+        """Return the entry of the tree whose root is `pid`, if it has a shim."""
         return self._away.get(pid)
 
     def root_of(self, pid: int) -> int:

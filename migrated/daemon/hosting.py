@@ -97,11 +97,7 @@ class Hosting:
             spec = msgspec.convert({**offer, **own}, GuestSpec)
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The offer is not one: {error}.", 255) from None
-        if (
-            not spec.migration_id.isalnum()
-            or spec.root not in ("mfs", "local")
-            or (spec.is_local_guest and home != own["node"])
-        ):
+        if not spec.migration_id.isalnum():
             raise MosixError("bad-request", "The offer is not one.", 255)
         directory = paths.run_dir / "guests" / spec.migration_id
         await fault_point(paths.run_dir, "guest-offered")

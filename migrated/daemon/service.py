@@ -119,7 +119,7 @@ class MigrationService:
         return reasons_at_home(pid) if self.without_shim([pid]) else []
 
     def without_shim(self, pids: Iterable[int]) -> list[int]:
-        """Return those of the processes that are neither away nor a local guest."""
+        """Return those of the processes that are not away."""
         placed = {job.pid for job in self._placers.away()}
         return [pid for pid in pids if pid not in placed and not self._homes.entry(self.root_of(pid))]
 
@@ -184,7 +184,7 @@ class MigrationService:
         self._refuse_while_saving(pid)
         self._saving.add(pid)
         try:
-            if self._homes.entry(root := self.root_of(pid)) is not None:  # a local guest
+            if self._homes.entry(root := self.root_of(pid)) is not None:
                 await self._ask_shim(read_facts(root), RejoinRequest(), ignore)
             await self._bring_descendants_home(pid, ignore)
             await self._homes.start(read_facts(pid))

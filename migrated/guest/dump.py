@@ -113,7 +113,7 @@ class GuestDump:
         refresh_images(self._images, jail.pids(), self._waits)
         pids = set(jail.pids())
         living = {inner: pid for inner, pid in departure.host_pids.items() if pid in pids}
-        files = list_files(living, guest.served_jail)
+        files = list_files(living, guest.jail.init_pid)
         await self._sink.write_images(read_images(self._images) | files)
         answer.offsets, answer.personality = offsets_of(guest.body), personality_of(guest.body)
         return answer

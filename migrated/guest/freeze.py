@@ -91,8 +91,6 @@ async def freeze_settled(guest: GuestState, calls: GuestCalls, *, with_orphans: 
     """
     jail, body = guest.jail, guest.body
     for attempt in range(_TRIES):
-        if confined := calls.recalls.sandboxes.reason(jail.pids(), body):
-            raise Stays(confined)
         # Check before freezing too, since the obstacle may last long.
         why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
         is_lasting_vfork = why == Why.CHILD_IN_VFORK() and attempt % _VFORK_TRIES == _VFORK_TRIES - 1

@@ -99,7 +99,7 @@ def _host(spec: GuestSpec, listeners: Listeners, directory: Path, init: InitProc
     else:
         receive = partial(_receive_pages, spec, pages, directory)
         memory = MemoryFromImages(fork_child("pages", {pages.fileno()}, receive))
-    root, order = fork_fuse_proxy(spec, listeners.files) if spec.root == "mfs" else (GuestRoot(None, None), None)
+    root, order = fork_fuse_proxy(spec, listeners.files) if spec.home != spec.node else (GuestRoot(None, None), None)
     listeners.files.close()
     root.init = init
     asyncio.run(_serve(spec, listeners, directory, root, memory, order))

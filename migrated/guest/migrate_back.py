@@ -111,7 +111,6 @@ class GuestCapture:
         departure = Departure(
             list(states), answer, states=states, held={pid: one.threads for pid, one in self._snapshots.items()}
         )
-        departure.takes_precautions = self._guest.recalls.takes_precautions
         departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
         if attachments is not None:
             departure.room_bytes, departure.attachments = sys.maxsize, attachments

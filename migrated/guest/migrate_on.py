@@ -36,10 +36,9 @@ class _OnwardSink(SaveSink):
 
     def check(self) -> None:
         guest = self._guest
-        session = None if self._order.node == guest.spec.home else os.getsid(guest.body)
-        if why := acquired_reason(guest.jail.pids(), session):
+        if why := acquired_reason(guest.jail.pids(), os.getsid(guest.body)):
             raise Stays(why)
-        if session is not None and (why := open_cover_reason(guest.jail.pids())):
+        if why := open_cover_reason(guest.jail.pids()):
             raise Stays(why)
 
     async def write_images(self, images: Mapping[str, bytes]) -> None:

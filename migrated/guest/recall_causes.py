@@ -11,12 +11,12 @@ from typing import Final
 
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
-from migrated.core.syscall_table import AFTER_VFORK, KEEP_LOCAL_GUEST, LESS_PERMITTED
+from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED
 from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request, with_file
 from migrated.guest.shared_mappings import new_mapping
 from migrated.jail.permission_changes import bars_return
-from migrated.linux.procfs import has_other_user_namespace, read_memory
+from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import in_vfork
@@ -26,7 +26,6 @@ from migrated.probe.tree_ids import TreeIds
 from migrated.wire.recall_messages import RecallWanted
 
 _SYSTEM_V_IDS_MAX: Final = 4096
-PRECAUTIONS: Final = frozenset({Cause.PRECAUTION, Cause.SECCOMP})
 CallTable = Callable[[int], tuple[str, Rule]]
 """Gives the name and the rule of a system call, by its number."""
 
@@ -37,21 +36,10 @@ def possible_recall(call: InterceptedCall, entry_for: CallTable) -> Recall | Non
     return verdict if isinstance(verdict, Recall) else None
 
 
-def precaution_at_home(recall: Recall) -> Recall | None:
-    """For a call that works in a local guest, the precaution against a state that would keep it one; else None."""
-    if recall.cause is Cause.SYSTEM_V:
-        return Recall(Cause.PRECAUTION, "use a System V object")
-    if recall in KEEP_LOCAL_GUEST:
-        return Recall(Cause.PRECAUTION, recall.action)
-    return recall if recall.cause in PRECAUTIONS else None
-
-
 class RecallCauses:
     """Examines the calls of one guest.  `tree_pids` lists its processes by their PIDs on this machine."""
 
-    def __init__(self, tree_pids: Callable[[], list[int]], entry_for: CallTable, *, is_local: bool = False) -> None:
-        self._is_local = is_local
-        self._has_own_keys = False
+    def __init__(self, tree_pids: Callable[[], list[int]], entry_for: CallTable) -> None:
         self._tree_pids = tree_pids
         self._own_ids = TreeIds(tree_pids)
         self._entry_for = entry_for
@@ -77,16 +65,9 @@ class RecallCauses:
             return None
         if int(status["Tgid"]) not in self._tree_pids():
             return None  # CRIU
-        if self._is_local and verdict.cause is Cause.NAMESPACE and has_other_user_namespace(call.tid):
-            return None  # it has left home's namespaces, as a sandbox does before it mounts
-        if self._is_local and (name == "pkey_alloc" or (name.startswith("pkey_") and self._has_own_keys)):
-            self._has_own_keys = True
-            return None  # it needs no key of the deputy's
         tracer = foreign_tracer(call.tid, int(status["TracerPid"]))
         if tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
             return None  # CRIU's parasite
-        if self._is_local:
-            verdict = precaution_at_home(verdict) or verdict
         match verdict.cause:
             case Cause.MAPPING:
                 return new_mapping(call)

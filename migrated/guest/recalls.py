@@ -26,11 +26,10 @@ import msgspec
 
 from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import LockTarget
-from migrated.core.recall import RULES, Cause
-from migrated.core.syscall_rules import Recall
+from migrated.core.recall import Cause
 from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.covers.home_paths import PathQuestion
-from migrated.guest.recall_causes import PRECAUTIONS, CallTable, RecallCauses, possible_recall, precaution_at_home
+from migrated.guest.recall_causes import CallTable, RecallCauses, possible_recall
 from migrated.guest.recall_request import recall_request, with_file
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
@@ -38,7 +37,6 @@ from migrated.probe.maps import read_status
 from migrated.probe.relatives import orphans_among
 from migrated.probe.status import foreign_tracer
 from migrated.ptrace.repeated_call import repeat_call
-from migrated.survey.entered_sandboxes import EnteredSandboxes, begins_sandbox
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
@@ -69,14 +67,10 @@ class GuestRecalls:
         self._threads = ThreadPoolExecutor(thread_name_prefix="recalls")
         self._examined: set[int] = set()
         """The ids of the calls that are neither answered nor held yet.  The threads remove from it too."""
-        self.sandboxes = EnteredSandboxes()
         self._post = post
         self._listener = -1
         self._tree_pids: Callable[[], list[int]] = list
         self._causes = RecallCauses(list, table)
-        self._has_remote_files = False
-        self.takes_precautions = False
-        """Whether a local guest does.  After one has failed, each further call would wait for home in vain."""
         self.is_wanted_home = False
         """Whether home's last order to stop the tree was for a recall."""
         self._reported_at = -math.inf
@@ -117,11 +111,10 @@ class GuestRecalls:
         """Whether home knows of the last freeze, and may have let the tree open a file that it must not use here."""
         return now() < self._reported_at + _REPORT_COUNTS_S
 
-    def begin(self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool) -> None:
-        """Start checking calls: the guest is about to run.  A local guest has no remote files."""
-        self._causes = RecallCauses(tree_pids, self._table, is_local=not has_remote_files)
-        self.takes_precautions = True
-        self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
+    def begin(self, listener: int, tree_pids: Callable[[], list[int]]) -> None:
+        """Start checking calls: the guest is about to run."""
+        self._causes = RecallCauses(tree_pids, self._table)
+        self._listener, self._tree_pids = listener, tree_pids
 
     def end(self) -> None:
         """Stop checking calls: the seccomp listener has been closed."""
@@ -135,15 +128,12 @@ class GuestRecalls:
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Handle a system call that no resource kind has taken: let it run, or hold it and ask home."""
         recall = possible_recall(call, self._table) if self._listener >= 0 else None
-        if recall is not None and (self._has_remote_files or self._applies_at_home(recall)):
+        if recall is not None:
             own = os.dup(listener)  # the original may be closed, and its number reused, meanwhile
             self._examined.add(call.id)
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
             examining.add_done_callback(Future.result)  # an exception in a callback is logged
-        elif recall is not None and self.takes_precautions and begins_sandbox(call):
-            self.hold(listener, call, Cause.PRECAUTION, "confine itself")
         else:
-            self.sandboxes.note(call)
             answer(listener, call, None)
 
     def hold(
@@ -159,8 +149,7 @@ class GuestRecalls:
 
         `path`: the call fails without a recall if home lacks this path.
         """
-        is_in_vain = cause is Cause.PRECAUTION and not (self._has_remote_files or self.takes_precautions)
-        if self._listener < 0 or is_in_vain:
+        if self._listener < 0:
             answer(listener, call, None)
         else:
             name = with_file(name, call) if lock or cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
@@ -174,9 +163,9 @@ class GuestRecalls:
     def check_orphans(self, body: int) -> None:
         """Called every few seconds: ask for a recall, once, if an orphan has lived since the last time.
 
-        A tree with an orphan can only be restored in place, and may enter a state that prevents that.
+        A tree with an orphan cannot move on, and its root may end at any time.
         """
-        if self._has_remote_files and self._orphans is not None:
+        if self._orphans is not None:
             before, pids = self._orphans, self._tree_pids()
             self._orphans = orphans_among(pids, body) if len(pids) > 1 and body in pids else set()
             if before & self._orphans:
@@ -208,7 +197,6 @@ class GuestRecalls:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
         wanted = message.wanted
         self._asked.pop(wanted, None)
-        self.takes_precautions &= wanted.cause not in PRECAUTIONS
         if wanted.cause is Cause.PROGRAM_32_BIT:
             self._staying_32_bit.add((wanted.pid, wanted.name))
         end = self._held.pop(wanted).end if wanted in self._held else None
@@ -256,9 +244,6 @@ class GuestRecalls:
             freeze()
             self.restart(for_a_move=True)
 
-    def _applies_at_home(self, recall: Recall) -> bool:
-        return RULES[recall.cause].needs_place or (self.takes_precautions and precaution_at_home(recall) is not None)
-
     def _about(self, path: str, wanted: RecallWanted, *, is_read: bool = False) -> RecallWanted:
         return msgspec.structs.replace(wanted, path=os.fsencode(path), is_read=is_read)
 
@@ -284,9 +269,6 @@ class GuestRecalls:
             self._examined.discard(call.id)
 
     def _end_call(self, call: InterceptedCall, error: int) -> None:
-        if not error:
-            with contextlib.suppress(ProcessGone):
-                self.sandboxes.note(call)
         answer(self._listener, call, error or None)
 
     def _hold(self, wanted: RecallWanted, held: _Held) -> None:

@@ -95,7 +95,7 @@ class CriuBodyMaker(BodyMaker):
 
     def check(self, arrival: Arrival) -> None:
         jail = self._guest.jail
-        check_files(self._images, arrival.host_pids, self._guest.served_jail)
+        check_files(self._images, arrival.host_pids, self._guest.jail.init_pid)
         write, size_bytes = self._deferred.add if self._defers else write_protected, save_area_bytes(this_processor())
         for name, address in unknown_flags(self._images):
             write(arrival.host_pids[name], address, NO_FLAGS)

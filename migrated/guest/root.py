@@ -31,7 +31,7 @@ STOP_TIMEOUT_S = scaled(2.0)
 class GuestRoot:
     """The root file system of one guest.
 
-    `device`: /dev/fuse, to be mounted in the jail; None for a local guest.  `tell_mounted`: a pipe to the FUSE proxy,
+    `device`: /dev/fuse, to be mounted in the jail; None once it is closed.  `tell_mounted`: a pipe to the FUSE proxy,
     which starts on the first byte and stops on EOF.  `init`: the process that is to mount it, if forked in advance.
     `jobs`: what the proxy of a standing jail knows of its jobs.  `held`: the requests that a proxy leaves to the shim.
     `roots`: where the proxy learns which process is the root of a job.

@@ -75,6 +75,9 @@ class GuestShim:
     async def _arrive(self) -> GuestLease | None:
         """Make the body, and start it if home commits.  Returns its lease if it runs."""
         guest, spec, link = self._guest, self._guest.spec, self._guest.link
+        if spec.home == spec.node:  # see PREVIOUS_PROTOCOL
+            await self._refuse(Failed(f"Process {spec.pid} can come home only in place, and goes on where it is."))
+            return None
         async with unless_stalled(*self._gauges, limit_s=_ABANDONED_S):
             prepare = await next_order(link, Prepare, guest.images)
         await guest.at("guest-prepare")
@@ -86,8 +89,7 @@ class GuestShim:
             why = f"Node {spec.node} could not restore process {spec.pid}: {str(cause) or TOO_SLOW}"
             if isinstance(cause, Stays) and (advice := listed(cause.causes).advice):
                 why = f"{why}. It keeps running where it is. {advice}"
-            await link.send(Failed.by(cause, why))
-            await until_hung_up(link, _CLOSE_TIMEOUT_S)
+            await self._refuse(Failed.by(cause, why))
             return None
         self._has_arrived = True
         lease = await wait_for_commit(guest, arrival, decision)
@@ -96,6 +98,10 @@ class GuestShim:
             link.survive_outages(lambda: until_given_up(spec))
             await unless_given_up(guest, start_body(guest, self._calls, self._maker, arrival))
         return lease
+
+    async def _refuse(self, failed: Failed) -> None:
+        await self._guest.link.send(failed)
+        await until_hung_up(self._guest.link, _CLOSE_TIMEOUT_S)
 
     async def _make_body(self, prepare: Prepare) -> tuple[Arrival, asyncio.Task[Message]]:
         """Make the body that `prepare` describes.  Returns the arrival, and a task that receives home's decision.

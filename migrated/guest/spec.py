@@ -24,11 +24,9 @@ def jail_spec(spec: GuestSpec, facts: JailFacts, needs: JailNeeds, work_dir: str
         "mid": spec.migration_id,
         "work_dir": work_dir,
         "images_dir": images_dir,
-        "root": spec.root,
         "lacks_state": needs.adjusting,
+        "mfs": None if spec.has_other_account else mounted_for(Path(spec.run_dir), facts["mfs_at_home"]),
     }
-    if spec.root == "mfs":
-        own["mfs"] = None if spec.has_other_account else mounted_for(Path(spec.run_dir), facts["mfs_at_home"])
     from_home = {name: value for name, value in facts.items() if name in JailFacts.__annotations__}
     built = msgspec.convert(from_home | own, JailSpec)
     built.check()

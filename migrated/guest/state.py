@@ -86,11 +86,6 @@ class GuestState:
         assert self.started_events is not None
         return self.started_events
 
-    @property
-    def served_jail(self) -> int | None:
-        """A process of the jail if its root is served by home; otherwise None."""
-        return self.jail.init_pid if self.spec.root == "mfs" else None
-
     async def expect(self, event: type[JailEvent]) -> None:
         """Wait for the jail's next event, which must be this one.  Raises MosixError."""
         await self.events.expect(event)

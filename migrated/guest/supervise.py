@@ -36,7 +36,6 @@ from migrated.jail.messages import (
 from migrated.jail.signal_delivery import pass_signal
 from migrated.linux.clock import now
 from migrated.memory.free_memory import HostMemory
-from migrated.memory.sharing import return_bytes
 from migrated.probe.status import ProcessVanished
 from migrated.probe.thread_activity import until_idle
 from migrated.probe.tree_memory import in_place_bytes
@@ -136,8 +135,6 @@ class GuestSupervisor:
     async def _leave_when_short_of_memory(self) -> None:
         """Ask for a recall before the kernel would kill a process, and keep the tree frozen until it has left."""
         guest, short_since_s, ask_at_s = self._guest, None, 0.0
-        if self._spec.is_local_guest:
-            return
         with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # it has ended
             while True:
                 is_short, pause_s = _MEMORY.look(guest.body)
@@ -152,8 +149,7 @@ class GuestSupervisor:
                     short_since_s = short_since_s if is_short else None
                     self._return_bytes = self._return_bytes if is_short else 0
                 if is_short and now() >= ask_at_s and self._link.is_connected:
-                    measure = in_place_bytes if self._on_lease is None else return_bytes  # if placed, no local guest
-                    self._return_bytes = await asyncio.to_thread(measure, guest.jail.pids())
+                    self._return_bytes = await asyncio.to_thread(in_place_bytes, guest.jail.pids())
                     ask_at_s = now() + _ASK_AGAIN_S
                     self._report_usage(last_id=0)  # home goes by the last report, and the tree may just have grown
                     self._link.post(replace(recall_request(guest.body, Cause.MEMORY), tid=0))

@@ -19,9 +19,9 @@ from migrated.core.errors import ProcessGone
 from migrated.core.memory_uses import direct_addresses, first_within
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
-from migrated.core.syscall_table import LOCAL_OPTION, STATS_OPTION
+from migrated.core.syscall_table import STATS_OPTION
 from migrated.guest.covers.examined_lookups import HomeNeed, OwnStat, examine, is_examined, is_question
-from migrated.guest.covers.kernel_mounts import KernelMounts, show_real_ancestors
+from migrated.guest.covers.kernel_mounts import KernelMounts
 from migrated.guest.covers.process_stat import StatCover
 from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
@@ -62,27 +62,22 @@ class GuestCalls:
     async def cover_home_mounts(self) -> None:
         """Have the guest recalled when it enters the hpc tree, or a path that the jail lacks.  Raises OSError."""
         jail, run_dir = self._guest.jail, Path(self._guest.spec.run_dir)
-        if jail.spec.root == "mfs":
-            await self._kernel.cover(jail.init_pid, has_proc=True)
-            await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
-            if jail.spec.mfs is not None:
-                await self._mfs_changes.listen(self._guest.spec, jail.init_pid)
-            elif jail.spec.mfs_at_home:
-                await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
+        await self._kernel.cover(jail.init_pid, has_proc=True)
+        await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
+        if jail.spec.mfs is not None:
+            await self._mfs_changes.listen(self._guest.spec, jail.init_pid)
+        elif jail.spec.mfs_at_home:
+            await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
 
     async def cover_proc(self) -> None:
         """The same for /proc, once the body is made: CRIU writes to /proc/sys.  Raises OSError."""
         jail = self._guest.jail
-        if jail.spec.root == "mfs":
-            await self._kernel.cover_proc(jail.init_pid, ancestors_of(jail.spec))
-        elif jail.spec.is_local_guest:
-            await show_real_ancestors(jail.init_pid, jail.spec)
+        await self._kernel.cover_proc(jail.init_pid, ancestors_of(jail.spec))
 
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs."""
         if self._listener >= 0:
-            guest = self._guest
-            self.recalls.begin(self._listener, guest.jail.pids, has_remote_files=guest.spec.root == "mfs")
+            self.recalls.begin(self._listener, self._guest.jail.pids)
 
     def accept(self) -> None:
         """Start or resume accepting intercepted calls.  Idempotent."""
@@ -144,18 +139,16 @@ class GuestCalls:
         return first_within(direct_addresses(call.number, call.words), self._guest.watched_memory) is not None
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
-        is_local = self._guest.spec.is_local_guest
-        need = await asyncio.to_thread(examine, call, self._guest.jail.spec.start_ticks, is_local=is_local)
+        need = await asyncio.to_thread(examine, call, self._guest.jail.spec.start_ticks)
         if isinstance(need, OwnStat):
             need = await self._cover_stat(need)
         if self._listener < 0:
             return  # the jail has ended
         rule = self._guest.call_table(call.number)[1]
         if need is not None:
-            cause = Cause.HOME_PATH if is_local else Cause.SYSTEM_CALL
             with contextlib.suppress(ProcessGone):
-                self.recalls.hold(self._listener, call, cause, need.action, need.missing)
-        elif not is_question(call) and is_intercepted(decide(rule, call.words, (), [STATS_OPTION, LOCAL_OPTION])):
+                self.recalls.hold(self._listener, call, Cause.SYSTEM_CALL, need.action, need.missing)
+        elif not is_question(call) and is_intercepted(decide(rule, call.words, (), [STATS_OPTION])):
             self._dispatch(call)
         else:
             answer(self._listener, call, None)

@@ -79,8 +79,6 @@ class HomeDispatcher:
         self.lost = asyncio.Event()
         self.why_lost = ""
         self.ended: BodyEnded | None = None
-        self.has_orphans = False
-        """Whether the tree had orphans at its last capture.  CRIU could not dump it then."""
         self._failed: Failed | None = None
         self._heartbeats = 0
         self._stalled_at_s = math.inf

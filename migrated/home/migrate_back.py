@@ -26,7 +26,6 @@ from migrated.core.page_runs import Run
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.create import Deputy
-from migrated.deputy.file_locks import read_file_locks
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
@@ -133,7 +132,6 @@ async def migrate_back(
         await progress(MoveProgress("freeze"))
         await home.at("home-returning")
         back = await capture(home, session, dispatcher, attachments)
-        dispatcher.has_orphans = _has_orphans(home, back)
         if dispatcher.ended is not None:
             home.record.ending = Ending(dispatcher.ended.how == "exit", dispatcher.ended.status)
         elif back.states[0].pid != home.pid:
@@ -159,7 +157,7 @@ async def migrate_back(
         await _stay_away(home, dispatcher)
         if isinstance(failure, TimeoutError):
             raise MoveStalled(home.pid, "to its home", failure, f"at node {session.node}") from None
-        if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
+        if isinstance(failure, InPlaceRestoreFailed):
             raise NotInPlace(home.pid, [WhyNotBack.RESTORE_FAILED(error=failure.why)]) from failure
         raise
     finally:
@@ -216,8 +214,7 @@ def planned_return(
     if home.originals.deputy is not None and home.originals.deputy.pid != home.pid:  # a successor
         new_children.ancestors[home.originals.deputy.pid] = home.pid
     restore: TreeRestore | None = None
-    back.is_last_way = not _has_other_way(home, back)
-    pauses = PauseRule(is_allowed=home.spec.pause_for_ids, is_optional=not (back.is_last_way or home.is_recalled))
+    pauses = PauseRule(is_allowed=home.spec.pause_for_ids)
     with contextlib.closing(KindContexts()) as returning, pauses.applied(home.pid):
         try:
             sides = returning.enter(kind.returning(back) for kind in home.kinds)
@@ -253,28 +250,9 @@ def _new_children(home: HomeState, back: Return) -> list[int]:
     reasons = [*back.reasons, *register_reasons(back.states)]
     if is_failing(home.run_dir, f"home-in-place-{home.pid}"):
         reasons.append(WhyNotBack.RESTORE_FAILED(error="a fault point is set"))
-    if back.states[0].forked.would_multiply and _has_other_way(home, back):
-        reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)
     return born
-
-
-def _has_other_way(home: HomeState, back: Return) -> bool:
-    if not home.can_be_local_guest or _has_orphans(home, back):
-        return False
-    return not home.is_recalled or not (back.source.is_local or _holds_lock(home, back.source.file_server_pid))
-
-
-def _holds_lock(home: HomeState, server: int | None) -> bool:
-    """A local guest can take over only some locks, and could not give them back."""
-    locks = (lock for pid in filter(None, (*home.deputies, server)) for lock in read_file_locks(pid))
-    return any((lock.pid, lock.fd) != (server, home.lock.fd) for lock in locks)  # it has inherited that one
-
-
-def _has_orphans(home: HomeState, back: Return) -> bool:
-    kin = back.states[0].kin
-    return any(one.parent not in kin for pid, one in kin.items() if pid != home.pid)
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:

@@ -1,10 +1,8 @@
-"""Migrate on, at home: move a body from one host to another, or to the home node as a local guest.
+"""Migrate on, at home: move a body from one host to another.
 
 The old host freezes and dumps the body and sends its memory directly to the new host.  Home decides, journals and
 forwards the other images.  Until AWAY is journaled for the new host, the old one keeps the body and can resume it;
 afterwards it kills it.  For the deputy, the terminal and the pipes at home, only the far end of each relay changes.
-
-A process that cannot be restored in place comes home in the same way, with this node's own root file system.
 """
 
 from __future__ import annotations
@@ -39,12 +37,9 @@ class StaysThere(MosixError):
 
 
 async def prepare_onward(
-    home: HomeState, destination: Destination, old: HomeDispatcher, progress: ReportProgress, *, root: str = "mfs"
+    home: HomeState, destination: Destination, old: HomeDispatcher, progress: ReportProgress
 ) -> tuple[Reservation, Rounds]:
-    """While the body runs and is supervised: reserve a place, and have the rounds sent there.  Raises MosixError.
-
-    With `root` "local", `destination` is this node, and the body will become a local guest.
-    """
+    """While the body runs and is supervised: reserve a place, and have the rounds sent there.  Raises MosixError."""
     assert home.session is not None
     await progress(MoveProgress("offer"))
     layout = await inspect_body(home, old)
@@ -56,7 +51,6 @@ async def prepare_onward(
         home.tree.facts,
         home.request.hints,
         destination,
-        root=root,
         pages_from=home.session.node,
         streamed=layout.can_stream,
         may_precopy=not why_not,

@@ -112,8 +112,6 @@ async def precopy_back(
         return Rounds(home.request.no_precopy)
     if (layout := await inspect_body(home, dispatcher)).why_not:
         return Rounds(layout.why_not)
-    if layout.would_multiply or not session.has_file_server:  # a local guest may still have its obstacle
-        return Rounds(policy.NOT_IN_PLACE)
     began = _begin(home)
     if not (areas := memory.map_areas(layout.areas, home.deputies)):
         return Rounds(policy.NOT_IN_PLACE)

@@ -117,9 +117,7 @@ class HomeRecalls:
                 failure = await recall.attempt()
                 if await recall.is_over():
                     return ""
-                obstacle = (
-                    "it is already a local guest" if failure is None else listed(failure.causes) or failure.message
-                )
+                obstacle = "it has left again" if failure is None else listed(failure.causes) or failure.message
                 if failure is not None and recall.outlasts(failure):
                     deadline = now() + recall.retry_s
             if now() >= deadline:
@@ -154,11 +152,11 @@ class HomeRecalls:
             home.relays.disable_recall()
 
     async def _can_read_input(self) -> bool:
-        """Wait for any move in progress, and return whether the process runs on this node, or is being ended."""
+        """Wait for any move in progress, and return whether the process runs at home, or is being ended."""
         home = self._home
         async with self._moving:
             home.recall_needed.clear()  # a failed attempt sets it again
-        return home.state is State.HOME or home.is_given_up or (home.session is not None and home.session.is_local)
+        return home.state is State.HOME or home.is_given_up
 
     async def _serve_calls(self) -> None:
         """Answer the guest's requests one by one."""
@@ -299,8 +297,7 @@ class HomeRecalls:
             failure, has_root = None, not self._home.originals.is_root_killed and self._home.record.ending is None
             if has_root:  # the daemon knows a tree by its root
                 failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
-            has_no_daemon = failure is not None and failure.code == "no-daemon"
-            if not has_root or (has_no_daemon and self._can_do_without_daemon(wanted)):
+            if not has_root or (failure is not None and failure.code == "no-daemon"):  # it may never come back
                 await self._rejoin()
                 failure = None
         except MosixError as error:
@@ -310,10 +307,6 @@ class HomeRecalls:
         if await self._is_current(link):
             self._failed_at = now()
         return failure
-
-    def _can_do_without_daemon(self, wanted: RecallWanted) -> bool:
-        """The daemon may never come back.  Do not wait for it if another process waits, or it knows no other way."""
-        return wanted.cause in (Cause.MAPPED, Cause.ORPHANS) or not self._home.can_be_local_guest
 
 
 def _text_of(wanted: RecallWanted) -> str:
@@ -335,12 +328,7 @@ async def _ask_daemon(
     With `needs`, the process goes to another node if home's processor lacks these features.
     """
     recall = {"why": why, "pid": caller, "cause": cause, "name": name[:_NAME_CHARACTERS]}
-    return await request_return(home, recall=recall, needs=list(needs))
-
-
-async def request_return(home: HomeState, **details: object) -> MosixError | None:
-    """Call the daemon's verb `migrate` for a move home, with these further arguments.  Returns the failure."""
-    order = {"pid": home.pid, "to": "home", **details}
+    order = {"pid": home.pid, "to": "home", "recall": recall, "needs": list(needs)}
     try:
         await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, Paths(run_dir=home.run_dir))
     except MosixError as error:

@@ -50,8 +50,7 @@ _Answer = TypeVar("_Answer")
 
 async def open_session(home: HomeState, reservation: Reservation) -> HostSession:
     """Connect to the guest shim.  Raises MosixError, such as PeerRefused; nothing stays open then."""
-    if reservation.root == "mfs":
-        _check_inotify(home.pid)
+    _check_inotify(home.pid)
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
     invalidations = SearchingOrder(ServerConfig().cache_s, mapped := PausingSearch())
     try:
@@ -63,8 +62,6 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     session = HostSession(
         node=destination.node,
         link=link,
-        is_local=destination.node == home.spec.node,
-        has_file_server=reservation.root == "mfs",
         destination=destination,
         migration_id=hello.migration_id,
         token=hello.token,
@@ -79,17 +76,16 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     session.mapped = mapped
     parts = [part for part in session.serving.enter(kind.serving(session) for kind in home.kinds) if part is not None]
     for_server = [end for part in parts for end in part.sockets]
-    if session.has_file_server:
-        keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
-        if (undo := _begin_undo_log(home)) is not None:
-            session.undo, keep = undo, keep | undo.for_server
-        session.failed_write = (failed := FailedWrites()).of(SOLE_JOB)
-        serving = partial(_serve_files, home, session, parts, files, failed)
-        session.file_server = server = fork_child("files", keep, serving)
-        session.release_files = lambda wait=True: server.kill()
-        if undo is not None:
-            undo.forked()
-        invalidations.server_pid = session.file_server_pid = session.file_server.pid
+    keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
+    if (undo := _begin_undo_log(home)) is not None:
+        session.undo, keep = undo, keep | undo.for_server
+    session.failed_write = (failed := FailedWrites()).of(SOLE_JOB)
+    serving = partial(_serve_files, home, session, parts, files, failed)
+    session.file_server = server = fork_child("files", keep, serving)
+    session.release_files = lambda wait=True: server.kill()
+    if undo is not None:
+        undo.forked()
+    invalidations.server_pid = session.file_server_pid = session.file_server.pid
     for end in for_server:
         end.close()
     os.close(invalidations.tell)
@@ -191,7 +187,7 @@ def _serve_files(
     credentials = Credentials(*facts.file_ids, facts.groups)
     # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.
     stream.wait_for_bytes()
-    pids = [facts.pid, *home.local_pids()]
+    pids = [facts.pid]
     with contextlib.suppress(ProcessVanished):  # the move reports that
         pids += descendants(facts.pid)
     dormant = home.tree.dormant_files

@@ -41,7 +41,6 @@ def reserve(
     hints: Hints,
     destination: Destination,
     *,
-    root: str = "mfs",
     pages_from: int = 0,
     streamed: bool = False,
     may_precopy: bool = False,
@@ -61,7 +60,6 @@ def reserve(
             guard_regions=_has_guard_regions(facts.pid),
             migration_id=secrets.token_hex(16),
             token=secrets.token_hex(16),
-            root=root,
             pages_from=pages_from or spec.node,
             pid=facts.pid,
             uid=facts.uid,
@@ -86,7 +84,7 @@ async def _send(spec: HomeSpec, offer: GuestOffer, destination: Destination) -> 
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
     hello = Hello(migration_id=offer.migration_id, token=offer.token, protocol=PROTOCOL)
-    made = Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, spec.compress_memory)
+    made = Reservation(destination, hello, ports, offer.streamed, offer.may_precopy, spec.compress_memory)
     async with cancelling_on_failure(spec, made):
         if why := clock_obstacle(destination.node, asked_s, ports.time_s, time.time()):
             raise Incompatible(offer.pid, destination.node, why)

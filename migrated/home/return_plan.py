@@ -31,9 +31,9 @@ def forked_on_host(home: HomeState, back: Return) -> list[int]:
 
 
 def check_room(home: HomeState, back: Return) -> None:
-    """Raise MosixError if a tree that takes more memory in place than it does now, or takes it twice, does not fit."""
+    """Raise MosixError if a tree that takes more memory in place than it does now does not fit."""
     forked = back.states[0].forked
-    if (forked.would_multiply or back.source.is_local) and forked.in_place_bytes > (free := free_bytes()):
+    if forked.would_multiply and forked.in_place_bytes > (free := free_bytes()):
         sizes = f"it needs {forked.in_place_bytes >> 20} MB, and its home has {free >> 20} MB free"
         raise MosixError("no-memory", f"Process {home.pid} goes on where it is: {sizes}.")
 

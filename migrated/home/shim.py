@@ -17,7 +17,6 @@ import msgspec
 
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
-from migrated.home.local_guest import retry_in_place
 from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory, close_session
 from migrated.home.requests.moves import HomeMoves
@@ -202,13 +201,11 @@ class HomeShim:
         if isinstance(request, MoveRequest) and self._is_leaving:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
-            self._is_leaving, before = isinstance(request, MoveRequest), self._home.session
+            self._is_leaving = isinstance(request, MoveRequest)
             try:
                 return await self._moves.carry_out(request, progress, is_recall=self._recalls.is_under_way)
             finally:
                 self._is_leaving = False
-                if self._home.session is not before and not self._over.is_set():
-                    self._start_helper(retry_in_place(self._home, self._busy), "local guest")
 
     def _shut_out(self, request: ShutOutRequest) -> None:
         """A recovery needs the file server for its undo, and then ends it."""

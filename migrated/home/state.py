@@ -42,7 +42,6 @@ from migrated.home.remote_children import RemoteChildren
 from migrated.home.tree_locks import TreeLocks
 from migrated.inplace.id_claims import IdClaim
 from migrated.inplace.reserve_pids import IdsAway
-from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
@@ -234,11 +233,6 @@ class HomeState:
         return next(iter(self.failed_recalls.values()), "")
 
     @property
-    def can_be_local_guest(self) -> bool:
-        """Whether the body has another way home than a restore in place."""
-        return not self.request.is_undumpable
-
-    @property
     def run_dir(self) -> Path:
         return Path(self.spec.run_dir)
 
@@ -293,16 +287,8 @@ class HomeState:
         facts = self.tree.facts
         return Credentials(facts.uid, facts.gid, facts.groups)
 
-    def local_pids(self) -> list[int]:
-        if self.session is None or self.session.has_file_server:
-            return []
-        guests = read_guests(self.run_dir)
-        return [pid for guest in guests if guest.migration_id == self.session.migration_id for pid in guest.pids()]
-
     def own_pids(self) -> set[int]:
-        local = {session.migration_id for session in self.sessions if session.is_local and session.is_open}
-        guests = known_guests(self.run_dir) if local else []
-        return {os.getpid(), *self.pids, *(guest.shim_pid for guest in guests if guest.migration_id in local)}
+        return {os.getpid(), *self.pids}
 
     def mark_effect(self) -> None:
         self.lock.effect()
@@ -327,7 +313,7 @@ class HomeState:
         self, session: HostSession, move: Move | None, first_point: RecoveryPoint | None = None
     ) -> Iterator[None]:
         """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
-        self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
+        self.relays.attach(session.link.post, self.recall_needed.set)
         if session.destination.processor is not None:
             self.description.processors.add(session.destination.processor)
         if session.undo is not None:

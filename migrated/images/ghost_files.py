@@ -21,6 +21,7 @@ REMAPS = "remap-fpath.img"
 """The image that lists the open files whose name is gone."""
 _ID_BITS = 30
 _RELOCATED = re.compile(r"/.*/deleted-[0-9a-f]+-of-([0-9]+)/[^/]+")
+_WRITTEN_COPY = re.compile(r"/dev/.*/deleted-[0-9a-f]+/[^/]+")
 _GHOST_DIRECTORY = re.compile(r"removed\.cr\.[0-9a-f]+\.ghost")
 
 
@@ -96,6 +97,11 @@ def relocate_ghosts(images_dir: str, uid: int) -> None:
 def original_inode(path: str) -> int:
     """For the path of a read-only copy from `relocate_ghosts`, the inode number of the file at home; otherwise 0."""
     return int(match[1]) if (match := _RELOCATED.fullmatch(path)) else 0
+
+
+def is_written_copy(path: str) -> bool:
+    """Whether `relocate_ghosts` has put a file there that is open for writing."""
+    return bool(_WRITTEN_COPY.fullmatch(path))
 
 
 def _can_create(name: bytes, mode: int, uid: int, *, is_written: bool) -> bool:

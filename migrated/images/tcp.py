@@ -15,7 +15,7 @@ from migrated.core.ip_packets import CLOSED_PEER_PORTS
 from migrated.images.image import FILES, edit, edit_files, empty_image, encode, frame, images_of, read, records
 from migrated.images.messages import Entry, Shutdown, TcpStreamEntry
 from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
-from migrated.probe.sockets.state import CLOSED
+from migrated.probe.sockets.state import CLOSED, LISTENING
 
 FIRST_SEQUENCE = 1 << 20
 WINDOW_SCALE = 10
@@ -24,6 +24,8 @@ _TCPI_OPT_TIMESTAMPS, _TCPI_OPT_SACK, _TCPI_OPT_WSCALE = 1, 2, 4
 _ESTABLISHED = 1
 _FIN_RECEIVED = {8, 9, 11}
 """CLOSE_WAIT, LAST_ACK, CLOSING (include/net/tcp_states.h)."""
+_FIN_SENT = {4, 5, 9, 11}
+"""FIN_WAIT1, FIN_WAIT2, LAST_ACK, CLOSING."""
 _WINDOW_BYTES = 65535
 _SEQUENCE_MASK = (1 << 32) - 1
 
@@ -58,6 +60,24 @@ def mark_established(images_dir: str) -> None:
             _write_stream(images_dir, sock.ino)
             if states.get(sock.ino) in _FIN_RECEIVED:
                 _reopen_for_reading(sock)
+
+
+def correct_replaced(images_dir: str, states: Mapping[int, tuple[int, int]]) -> None:
+    """Give their states to the sockets of other network namespaces, which CRIU has dumped as closed.
+
+    `states`: by inode, the state and, for a listener, the backlog.  Raises ValueError, OSError.
+    """
+    if not states:
+        return
+    with edit_files(images_dir, "isk") as sockets:
+        for sock in (one for one in sockets if one.ino in states):
+            state, backlog = states[sock.ino]
+            if state == LISTENING:
+                sock.state, sock.backlog = state, backlog
+            elif state == CLOSED:
+                sock.state, sock.dst_port = state, 0  # see close_refused
+            elif state in _FIN_SENT:
+                sock.shutdown = Shutdown.WRITE
 
 
 def replay_closed_connections(images_dir: str, words: Mapping[int, bytes]) -> None:

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from migrated.inplace.machine_pause import PRIORITY_TO_RUN, MachinePause
-from migrated.inplace.reserve_pids import read_counter, realtime_priority
+from migrated.inplace.reserve_pids import realtime_priority
 from migrated.linux.fork_with_pid import open_counter
 from omprotocol.timeouts import scaled
 
@@ -30,22 +30,15 @@ _WITHOUT_PAUSES_S: Final = 60.0
 """After pauses have failed, they are not tried for so long."""
 _LOCK_TIMEOUT_S, _LOCK_POLL_S = scaled(0.5), 0.002
 _PID_MAX_LIMIT, _TEXT_BYTES = 1 << 22, 16
-_QUIET_S: Final = 0.02
 _pauses_resume_at_s = 0.0
 
 
 @dataclass
 class PauseRule:
-    """Decides for one restore whether the machine is paused.
-
-    `is_allowed`: the setting `pause_for_ids`.  `is_optional`: the tree can become a local guest if it loses an id, so
-    that there is no pause while no other process forks.
-    """
+    """Whether one restore may pause the machine, and how often it has.  `is_allowed`: the setting `pause_for_ids`."""
 
     is_allowed: bool = True
-    is_optional: bool = False
     pauses: int = 0
-    _quiet_counter: int | None = None
 
     @contextlib.contextmanager
     def applied(self, pid: int) -> Iterator[None]:
@@ -58,13 +51,6 @@ class PauseRule:
             if self.pauses:
                 _log.info("home.machine_paused", extra={"pid": pid, "times": self.pauses})
 
-    def wants_pause(self) -> bool:
-        """Whether the next attempt gets one.  May watch the counter for a moment; our own attempts put that back."""
-        if self.is_allowed and self.is_optional and (counter := read_counter()[0]) != self._quiet_counter:
-            time.sleep(_QUIET_S)
-            self._quiet_counter, self.is_optional = counter, read_counter()[0] == counter
-        return self.is_allowed and not self.is_optional
-
 
 _RULE: ContextVar[PauseRule] = ContextVar("_RULE")
 
@@ -75,7 +61,7 @@ def attempts(wanted: int, forker: int) -> Iterator[contextlib.AbstractContextMan
     An attempt whose pause runs out gives the task another id, and leaves `wanted` free for the next attempt.
     """
     rule = _RULE.get(PauseRule())
-    if not rule.wants_pause():
+    if not rule.is_allowed:
         yield _counter_with_priority(wanted, forker)
     for limit_s in _PAUSE_LIMITS_S:
         if not rule.is_allowed or time.monotonic() < _pauses_resume_at_s:

@@ -119,9 +119,7 @@ def _run_init(
     spec = chain.spec
     os.chdir("/")
     os.umask(0o022)
-    syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET)
-    if not spec.is_local_guest:
-        syscalls.unshare(syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
+    syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
     if spec.sid != 0:
         os.setsid()
     for signo in _IGNORED_SIGNALS:
@@ -130,9 +128,8 @@ def _run_init(
     chain.counter_fd = open_counter()
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
-    if not spec.is_local_guest:
-        disable_imports()
-        set_host_names(spec)
+    disable_imports()
+    set_host_names(spec)
     _loopback_up()
     if spec.ppid <= 1:
         chain.is_init = True

@@ -152,7 +152,6 @@ class GuestSpec(msgspec.Struct):
     home: int
     node: int
     address: str
-    root: str
     pages_from: int
     ports: tuple[int, int]
     uid: int
@@ -180,8 +179,3 @@ class GuestSpec(msgspec.Struct):
     """A uid of the guest is another user's here.  So it does not get this node's /mfs, which has that user's rights."""
     may_merge_pages: bool = False
     """This node's setting `merge_pages`."""
-
-    @property
-    def is_local_guest(self) -> bool:
-        """Whether the guest runs on its home node, with that node's own files."""
-        return self.root == "local"

@@ -87,11 +87,7 @@ def _obey(sock: socket.socket) -> None:
 
 
 def _run_subreaper(place: CriuInstallation, chain: AncestorChain) -> None:
-    spec = chain.spec
-    if spec.is_local_guest:
-        Subreaper(chain, place, spec.images_dir, spec.work_dir).run()
-    else:
-        Subreaper(chain, criu_in_jail(place), IMAGES_DIR, WORK_DIR).run()
+    Subreaper(chain, criu_in_jail(place), IMAGES_DIR, WORK_DIR).run()
 
 
 def _redirect_stdio(work_dir: str) -> None:

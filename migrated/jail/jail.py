@@ -21,7 +21,6 @@ from typing import Any
 import msgspec
 
 from migrated.criu import libcriu
-from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import CriuInstallation, find_criu
 from migrated.jail.criu_runtime import prepare_runtime
 from migrated.jail.init_process import BuildOrder, InitProcess
@@ -84,17 +83,13 @@ class Jail:
         spec.check()
         place = place or find_criu()
         os.makedirs(os.path.join(spec.work_dir, "root"), 0o700, exist_ok=True)
-        limits = GuestLimits.create(spec.mid, spec.limits, is_guest=not spec.is_local_guest)
+        limits = GuestLimits.create(spec.mid, spec.limits)
         cgroup = _cgroup_of(spec, limits.freezer_parent)
         if cgroup is not None:
             spec = msgspec.structs.replace(spec, freezer_dir=cgroup.path)
-        runtime_dir = None
-        if spec.is_local_guest:
-            ensure_kdat(place)
-        else:
-            run_dir = str(Paths.from_environment().run_dir)
-            os.makedirs(run_dir, 0o755, exist_ok=True)
-            runtime_dir = prepare_runtime(place, run_dir)
+        run_dir = str(Paths.from_environment().run_dir)
+        os.makedirs(run_dir, 0o755, exist_ok=True)
+        runtime_dir = prepare_runtime(place, run_dir)
         libcriu.load(place.library)
         init = init or InitProcess(keep_fds)
         try:

@@ -134,8 +134,7 @@ def launch(
         future_pids = range(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
-        is_at_home = spec.is_local_guest
-        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks, is_at_home=is_at_home)
+        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks)
         watches = watching(watched_fds) + watching_memory(watched_memory)
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)

@@ -39,15 +39,6 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
 
     Without `runtime_dir` the jail has no CRIU, and none of the files in JAIL_DIR.  Closes `fuse_fd`.  Raises OSError.
     """
-    if spec.is_local_guest:
-        syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
-        syscalls.mount("proc", "/proc", "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
-        # The kernel lets a sandbox in the guest mount its own /proc only if a /proc with nothing covered exists.
-        syscalls.mount("proc", os.path.join(spec.work_dir, "root"), "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
-        _bind(_open_path(spec.images_dir), spec.images_dir, _SAFE_FLAGS)
-        if spec.tty_index is not None:  # the real terminal already has that number in this node's devpts
-            _mount_devpts()
-        return
     syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
     new_root = os.path.join(spec.work_dir, "root")
     if spec.root == "bind":
@@ -172,5 +163,3 @@ def _mount_devpts() -> None:
     flags = syscalls.MS_NOSUID | syscalls.MS_NOEXEC
     options = ",".join(f"{name}={value}" for name, value in DEVPTS_OPTIONS.items())
     syscalls.mount("devpts", "/dev/pts", "devpts", flags, f"newinstance,{options}")
-    if os.path.ismount("/dev/ptmx"):  # as in some containers, where it would open a terminal in the host's devpts
-        syscalls.mount("/dev/pts/ptmx", "/dev/ptmx", None, syscalls.MS_BIND)

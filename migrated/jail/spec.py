@@ -21,7 +21,6 @@ class JailSpec(msgspec.Struct, kw_only=True):
 
     `root` selects the root file system:
       "mfs"    the home node's files, through FUSE
-      "local"  this node's root, for a local guest; only the PID, mount and network namespaces are new
       "bind"   this node's root, with the same isolation as "mfs" (for tests)
     """
 
@@ -38,7 +37,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     start_ticks: dict[int, int] = {}  # of the processes that home has, by PID
     hostname: str = ""
     domainname: str = ""
-    root: Literal["mfs", "local", "bind"] = "mfs"
+    root: Literal["mfs", "bind"] = "mfs"
     mfs: str | None = None  # the host's mount point of /mfs, if the jail gets that mount
     mfs_at_home: str = ""  # home's mount point of /mfs, if it has one
     ctty: bool = False  # whether the terminal becomes the session's controlling terminal
@@ -54,11 +53,6 @@ class JailSpec(msgspec.Struct, kw_only=True):
     lacks_state: bool = False  # whether the guest shim must add state that CRIU does not restore
     limits: JobLimits = JobLimits()
     has_ipv6: bool = True  # whether home's kernel has IPv6
-
-    @property
-    def is_local_guest(self) -> bool:
-        """Whether the guest runs on its home node, with that node's own files."""
-        return self.root == "local"
 
     @property
     def leads_terminal(self) -> bool:

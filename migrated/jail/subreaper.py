@@ -354,7 +354,7 @@ class Subreaper:
             leave_memory=order.unscanned is not None,
             unscanned=order.unscanned or {},
             connections=True,
-            system_v=not self.spec.is_local_guest and has_objects(),
+            system_v=has_objects(),
             timeout_s=order.timeout_s,
         )
         taken = self._taken | set(_all_pids())
@@ -374,9 +374,7 @@ class Subreaper:
             self._send_event(BodyDumped(name, outcome.duration_s, self._offsets()))
 
     def _freezer_dir(self) -> str | None:
-        if self.spec.freezer_dir is None or self.spec.is_local_guest:
-            return self.spec.freezer_dir
-        return rootfs.FREEZER_DIR
+        return None if self.spec.freezer_dir is None else rootfs.FREEZER_DIR
 
     def _move_into_freezer(self) -> None:
         directory = self._freezer_dir()

@@ -86,36 +86,34 @@ class GuestLimits:
         return list(dict.fromkeys(self._jails.values()))
 
     @classmethod
-    def create(cls, mid: str, wanted: JobLimits = _NO_LIMITS, *, is_guest: bool = True) -> GuestLimits:
+    def create(cls, mid: str, wanted: JobLimits = _NO_LIMITS) -> GuestLimits:
         """Create the groups of the jail `mid`.  The limits `wanted` take effect with `enforce`.
 
-        The host's own limits apply only if `is_guest`.  Raises MosixError if this node cannot enforce `wanted`.
+        Raises MosixError if this node cannot enforce `wanted`.
         """
         made = cls(wanted)
         try:
-            made._add_controllers(mid, is_guest=is_guest)
-            if is_guest:
-                made._deny_swap()
+            made._add_controllers(mid)
+            made._deny_swap()
         except MosixError:
             made.remove(0.0)
             raise
-        if is_guest:
-            made._cap()
+        made._cap()
         return made
 
-    def _add_controllers(self, mid: str, *, is_guest: bool) -> None:
+    def _add_controllers(self, mid: str) -> None:
         wanted, own = self._wanted, groups_of()
-        for controller in dict.fromkeys([*(("memory", "pids") if is_guest else ()), *_controllers(wanted)]):
+        for controller in dict.fromkeys(["memory", "pids", *_controllers(wanted)]):
             try:
                 group = with_controller(own, controller)
-                parent = group and jail_parent(group, is_guest=is_guest)
+                parent = group and jail_parent(group)
                 if not group or not parent:
                     raise OSError("no such cgroup is delegated to openMosix")
                 self._add(controller, group.version, os.path.join(parent, PREFIX + mid))
             except OSError as error:
                 if controller in _controllers(wanted.deliberate):
                     raise _refusal(f"its {controller} limit cannot be enforced here ({error})") from error
-        if is_guest and wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share():
+        if wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share():
             raise _refusal("beyond its memory limit it swaps at home, and would be killed here, where it gets no swap")
 
     @classmethod
@@ -186,7 +184,7 @@ class GuestLimits:
         Raises MosixError, OSError.
         """
         self._wanted = wanted
-        self._add_controllers(mid, is_guest=True)
+        self._add_controllers(mid)
         jobs = self._job_groups()
         self._write_limits(jobs)
         return [job for job in dict.fromkeys(jobs.values()) if not _is_version_2(job)]

@@ -51,15 +51,12 @@ def with_controller(groups: list[Group], controller: str) -> Group | None:
     return next(iter(bound or [group for group in groups if group.version == 2]), None)
 
 
-def jail_parent(own: Group, *, is_guest: bool) -> str | None:
-    """The directory in which a shim in group `own` may create groups with limits; None if systemd delegated none.
-
-    `is_guest`: true for a process of another node, false for a local guest.
-    """
+def jail_parent(own: Group) -> str | None:
+    """The directory in which a shim in group `own` may create groups with limits; None if systemd delegated none."""
     parent = os.path.dirname(own.path)
     if (name := systemd_scopes.guests_scope_of(os.path.basename(parent))) is not None:
         guests = os.path.join(own.mount_point, systemd_scopes.GUESTS_SLICE, name)
-        return guests if is_guest and os.path.isdir(guests) else parent
+        return guests if os.path.isdir(guests) else parent
     if systemd_scopes.has_systemd():
         return None
     return own.path if own.version == 1 or own.path == own.mount_point else parent

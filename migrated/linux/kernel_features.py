@@ -97,8 +97,8 @@ class Feature(enum.Enum):
     TIMER_RESTORE_IDS = "timer-restore-ids"
     """6.15: timer_create(2) can be told which id to use.
 
-    Without it, a process that made a POSIX timer while away comes home as a local guest if the deputy's next timer id
-    is past that timer's, or more than 4096 below it.
+    Without it, a process that left from home is recalled before it makes a POSIX timer: its deputy's next timer id may
+    be past that timer's, or more than 4096 below it.
     """
     SOCKET_PASSRIGHTS = "socket-passrights"
     """6.16: a unix socket can refuse passed descriptors.

@@ -78,11 +78,6 @@ def read_path_argument(task: TaskPath, address: int) -> bytes:
     raise OSError(errno.ENAMETOOLONG, os.strerror(errno.ENAMETOOLONG))
 
 
-def has_other_user_namespace(task: TaskPath) -> bool:
-    """Whether the task's user namespace differs from the caller's."""
-    return not os.path.samefile(f"/proc/{task}/ns/user", "/proc/self/ns/user")
-
-
 def read_stat_line(task: TaskPath) -> ProcStat:
     """Like `ProcStat.read`, but a thread that this process traces only for SIGILL shows a group stop as untraced."""
     stat = ProcStat.read(task)

@@ -75,23 +75,19 @@ def filter_program(
     *,
     stats: bool,
     polls: bool = False,
-    is_at_home: bool = False,
     forks: bool = False,
 ) -> bytes:
     """Build the filter.  With `stats` it intercepts STATS too, with `polls` POLLS, and with `forks` every fork.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
-    threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
+    threads created on the host.
     """
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
-        syscall_table.LOCAL_OPTION: is_at_home,
     }
     entries = intercepting_forks(syscall_table.entry_for) if forks else syscall_table.entry_for
-    return syscall_filter.compile_filter(
-        members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home, entries=entries
-    )
+    return syscall_filter.compile_filter(members, unborn, frozenset(filter(options.get, options)), entries)
 
 
 def is_jail_filter(program: bytes) -> bool:

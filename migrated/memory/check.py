@@ -19,7 +19,7 @@ from migrated.core.mapping_kinds import WRITE_PROTECTED, flag_reason, may_be_pse
 from migrated.core.page_runs import Run, within
 from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import read_mounts
-from migrated.memory.sharing import multiplying_reason
+from migrated.memory.sharing import multiplying_reason, no_room_reason
 from migrated.probe.maps import SPECIAL, MapsLine, maps_lines, read_vm_flags
 from migrated.probe.shared_memory import is_exclusive, shared_outside
 from migrated.probe.status import ProcessVanished
@@ -80,7 +80,7 @@ def flag_reasons(pids: Iterable[int], tracked: Tracked | None = None) -> list[Re
 
 def page_table_reasons(pids: Collection[int], tracked: Tracked | None = None) -> list[Reason]:
     """The refusal reasons that only the page tables of a tree show.  See `flag_reasons` for `tracked`."""
-    return flag_reasons(pids, tracked) or list(filter(None, [multiplying_reason(pids)]))
+    return flag_reasons(pids, tracked) or list(filter(None, [multiplying_reason(pids) or no_room_reason(pids)]))
 
 
 def quick_page_table_reasons(tree: Survey) -> list[Reason]:

@@ -21,7 +21,6 @@ from migrated.memory.pages import common_runs, extents, is_plain, own_runs
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import read_layout, read_memory_totals, read_status
 from migrated.probe.status import ProcessVanished, children, parent_of
-from migrated.probe.tree_memory import in_place_bytes
 from omprotocol.reason import NO_REASON, Reason
 
 _TOLERATED_BYTES: Final = 64 << 20
@@ -66,7 +65,7 @@ def find_sharing(pages: Mapping[int, Sequence[Run]]) -> Sharing:
 
 def inherited_runs(pid: int) -> list[Run]:
     """The plain pages that a process still shares with its parent, if they are many.  Walks its page tables."""
-    if _anonymous_bytes(pid) <= _TOLERATED_BYTES:
+    if anonymous_bytes(pid) <= _TOLERATED_BYTES:
         return []
     with contextlib.suppress(OSError, ProcessGone, ProcessVanished):  # one of the two has ended
         totals = read_memory_totals(pid)
@@ -88,25 +87,33 @@ def multiplying_reason(pids: Collection[int]) -> Reason:
         try:
             added_bytes = _excess_bytes(pids)
         except (ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):
-            if len(living := [pid for pid in pids if _anonymous_bytes(pid)]) == len(pids):
+            if len(living := [pid for pid in pids if anonymous_bytes(pid)]) == len(pids):
                 return NO_REASON  # one has just started another program
             pids = living
         else:
             return Why.FORKED_MEMORY(copies_mib=added_bytes >> 20) if added_bytes else NO_REASON
 
 
-def return_bytes(pids: Collection[int]) -> int:
-    """What a tree takes at home: in place, or as a local guest if that saves much.  Walks its page tables."""
-    kept_bytes = 0
-    with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # one has ended
-        if read_forked_memory(living := [pid for pid in pids if _anonymous_bytes(pid)]).would_multiply:
-            kept_bytes = _kept_bytes(living)
-    return max(0, in_place_bytes(pids) - kept_bytes)
+def no_room_reason(pids: Collection[int]) -> Reason:
+    """At home: a refusal reason if there is no room for the copies that this tree's return would make; otherwise "".
+
+    Half of the room is kept for other jobs, and for growth.  Walks the page tables of a large tree.
+    """
+    living = [pid for pid in pids if anonymous_bytes(pid)]
+    if len(living) > 1 and sum(map(anonymous_bytes, living)) > _TOLERATED_BYTES:
+        with contextlib.suppress(ProcessGone):  # the survey is repeated when the tree is frozen
+            forked = read_forked_memory(living)
+            if (
+                forked.would_multiply
+                and (added := forked.unshared_bytes - forked.used_bytes) > free_bytes(living[0]) / 2
+            ):
+                return Why.FORKED_MEMORY(copies_mib=added >> 20)
+    return NO_REASON
 
 
 def _excess_bytes(pids: Collection[int]) -> int:
     """The memory that a move would add, if that is more than is tolerated; otherwise 0."""
-    if sum(map(_anonymous_bytes, pids)) <= _TOLERATED_BYTES:
+    if sum(map(anonymous_bytes, pids)) <= _TOLERATED_BYTES:
         return 0
     totals = [read_memory_totals(pid) for pid in pids]
     used, unshared = (sum(one.get(name, 0) for one in totals) for name in ("Pss_Anon", "Anonymous"))
@@ -124,11 +131,12 @@ def _can_return(pid: int, added_bytes: int) -> bool:
     A deputy has next to no memory, unless it has kept its `inherited_runs` and so needs no room.  Half of the room is
     kept for workers that are leaving now, and for growth.
     """
-    away = sum(_anonymous_bytes(sibling) < _DEPUTY_BYTES for sibling in children(parent_of(pid)))
+    away = sum(anonymous_bytes(sibling) < _DEPUTY_BYTES for sibling in children(parent_of(pid)))
     return (away + 1) * added_bytes <= free_bytes(pid) / 2
 
 
-def _anonymous_bytes(pid: int) -> int:
+def anonymous_bytes(pid: int) -> int:
+    """The private memory of a process that is in RAM; 0 if it has ended."""
     with contextlib.suppress(ProcessGone):
         return int(read_status(pid).get("RssAnon", "0 kB").split()[0]) << 10
     return 0

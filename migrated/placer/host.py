@@ -226,9 +226,7 @@ class StandingHost:
         session = HostSession(
             node=self.node,
             link=self._links.open(number),
-            is_local=False,
             may_compress=self._spec.compress_memory,
-            has_file_server=True,
             destination=reservation.destination,
             migration_id=self.migration_id,
             token=reservation.hello.token,

@@ -57,10 +57,6 @@ class JobState(HomeState):
     def work_dir(self) -> Path:
         return self._work_dir
 
-    @property
-    def can_be_local_guest(self) -> bool:
-        return False
-
 
 def _placer_sides(placement: JobStart, home: HomeState) -> list[PlacerSide]:
     return [side(home, placement) for side in PLACER_SIDES]

@@ -35,11 +35,11 @@ class GuestCoreDumps(GuestSide):
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._is_replaced = self._is_changed = False
-        if core_pattern().startswith("@") and not guest.spec.is_local_guest:
+        if core_pattern().startswith("@"):
             raise ValueError("this node's kernel.core_pattern names a socket, which would get its memory in a crash")
 
     async def before_body(self, arrival: Arrival) -> None:
-        if arrival.images_dir is not None and has_core_program() and not self.guest.spec.is_local_guest:
+        if arrival.images_dir is not None and has_core_program():
             _replace_limits(arrival.images_dir)
 
     def at_barrier(self, arrival: Arrival) -> None:

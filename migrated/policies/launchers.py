@@ -23,15 +23,15 @@ class GuestLaunchers(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        arrival.needs.intercepts_forks = bool(guest.spec.hints.launchers) and not guest.spec.is_local_guest
+        arrival.needs.intercepts_forks = bool(guest.spec.hints.launchers)
         self._launchers: tuple[int, ...] = ()
         """Empty while CRIU forks the tree."""
 
     def at_barrier(self, arrival: Arrival) -> None:
-        self._launchers = self.guest.spec.hints.launchers if arrival.needs.intercepts_forks else ()
+        self._launchers = self.guest.spec.hints.launchers
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if not self._launchers or _starts_thread(call):
+        if not self._launchers or fork_flags(call) & CLONE_THREAD:
             return False
         status = read_status(call.tid)
         if own_id(status, "NStgid") not in self._launchers:
@@ -40,12 +40,13 @@ class GuestLaunchers(GuestSide):
         return True
 
 
-def _starts_thread(call: InterceptedCall) -> bool:
+def fork_flags(call: InterceptedCall) -> int:
+    """The flags of a clone(2) or clone3(2); 0 for the other FORKS."""
     flags = call.words[0] if call.number == Call.CLONE else 0
     if call.number == Call.CLONE3:
         with contextlib.suppress(OSError, OverflowError):  # the kernel reports the bad address, at home
             flags = int.from_bytes(read_memory(call.tid, call.words[0], 8), "little")  # the first field of clone_args
-    return bool(flags & CLONE_THREAD)
+    return flags
 
 
 LAUNCHERS = Resource("launchers", guest=GuestLaunchers)

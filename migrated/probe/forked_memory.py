@@ -1,6 +1,6 @@
 """Measures the copy-on-write pages that the processes of a tree still share since their fork.
 
-A restore in place writes each process's memory separately, so each gets its own copy.  CRIU keeps such pages shared.
+A restore in place writes each process's memory separately, so each gets its own copy.
 """
 
 from __future__ import annotations

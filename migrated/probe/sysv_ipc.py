@@ -14,7 +14,7 @@ import functools
 import os
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -140,17 +140,6 @@ def shared_memory_reasons(pids: Collection[int]) -> list[Reason]:
 def has_objects(pid: int | None = None) -> bool:
     """Whether the IPC namespace of `pid`, by default ours, has any System V object.  Raises OSError."""
     return any(objects(kind, pid) for kind in KINDS)
-
-
-def would_lose_objects(bodies: Sequence[int], *, may_have_undo: bool = True) -> bool:
-    """Whether restoring these bodies in place might lose System V state.  Raises OSError.
-
-    Objects in our own namespace survive.  Attachments do not, nor do semaphore undo values, which the kernel does not
-    report.  `may_have_undo`: one of them has called semop(2).
-    """
-    if not in_our_namespace(bodies[0]):
-        return has_objects(bodies[0])
-    return bool(attached_segments(bodies) or (may_have_undo and _table("sem")))
 
 
 def objects(kind: str, pid: int | None = None) -> list[int]:

@@ -19,6 +19,7 @@ from __future__ import annotations
 from typing import Final
 
 from migrated.policies.core_dumps import CORE_DUMPS
+from migrated.policies.large_forks import LARGE_FORKS
 from migrated.policies.launchers import LAUNCHERS
 from migrated.policies.merging import MERGING
 from migrated.policies.mpi import MPI
@@ -45,6 +46,7 @@ from migrated.resources.unix.kind import UNIX
 
 RESOURCES: Final = (
     LAUNCHERS,
+    LARGE_FORKS,
     DORMANT_MEMORY,
     DORMANT,
     SIGNALS,

@@ -12,15 +12,14 @@ from functools import partial
 
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.queues import unread_bytes, unsent_bytes
-from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.fds import Descriptor, external_file
+from migrated.probe.fds import Descriptor
 from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink, Source
 from migrated.relay.messages import Data, InputWanted, PipeResized, TerminalInputUnread
 from migrated.relay.peek_ahead import PeekedCopy
 from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
 from migrated.relay.reopen import read_back, reopen_nonblocking, resize, size_of
-from migrated.relay.socket_ends import SocketSink, SocketSource, unread_in
+from migrated.relay.socket_ends import SocketSink, SocketSource, refuse_descriptors, unread_in
 from migrated.relay.socket_pairs import JailSockets, copy_body_descriptor
 from migrated.relay.termios import take_input
 from migrated.wire.relay_spec import RelaySpec
@@ -48,20 +47,11 @@ class GuestRelay:
     size_bytes: int = 0
     is_client: bool = False
 
-    @classmethod
-    def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
-        """Copy an open file from the home shim.  Raises OSError, or ValueError if home is another node."""
-        if not is_at_home:
-            raise ValueError("open files are not handed to other nodes")
-        _, pid, _, number = spec.key.split("/")
-        fd = copy_descriptor(int(pid), int(number))
-        return cls(spec, fd, external_file(fd))
-
     def connect(self, ours: socket.socket, sockets: JailSockets, post: Post) -> None:
         """Relay through `ours`, the peer of the body's socket.  The source starts paused."""
-        sockets.limit_passing(ours)
+        refuse_descriptors(ours)
         is_gone = partial(sockets.is_gone, os.fstat(ours.fileno()).st_ino)
-        self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True, channel=sockets.channel)
+        self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True)
         self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))
 
     def begin(self) -> None:

@@ -18,7 +18,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.poll import until_readable, until_writable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.sockets.state import polled, tcp_state
-from migrated.relay.descriptor_channel import Ancillary
+from migrated.relay.ancillary import Ancillary
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import peer_of
 from migrated.relay.socket_ends import shut_down

@@ -67,13 +67,6 @@ class Data(Message, tag="Data"):
     data: bytes
 
 
-class DescriptorsFollow(Message, tag="DescriptorsFollow"):
-    """Between the shims of a local guest: the relay's next Data carries what is next in their DescriptorChannel."""
-
-    delivery = Delivery.STREAM
-    relay: int
-
-
 class Taken(Message, tag="Taken"):
     """Acknowledges that `count` bytes of a relay were written, which opens the sender's window.
 

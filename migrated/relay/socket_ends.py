@@ -4,8 +4,8 @@ A stream is relayed as bytes.  Packets keep their boundaries: each is one length
 flags of a socket are never changed, since other processes may share it.  For the same reason a socket at home is shut
 down only if the body has called shutdown(2), not if it has closed it.
 
-Only the relays of a local guest carry passed descriptors (see `descriptor_channel`).  A process that is away is
-recalled before it sends or receives any.  If it cannot be recalled to receive them, the connection ends for both sides.
+No relay carries passed descriptors: a process that is away is recalled before it sends or receives any.  If it cannot
+be recalled to receive them, the connection ends for both sides.
 """
 
 from __future__ import annotations
@@ -22,16 +22,12 @@ from collections.abc import Callable
 from migrated.linux import kernel_features
 from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.sockets.state import polled
-from migrated.relay.descriptor_channel import (
+from migrated.relay.ancillary import (
     RIGHTS_BYTES,
-    DescriptorChannel,
-    WithDescriptors,
-    close_all,
     descriptors_in,
-    rights,
 )
 from migrated.relay.ends import Post, Sink, Source
-from migrated.relay.messages import Broken, Closed, DescriptorsFollow, EndOfInput
+from migrated.relay.messages import Broken, Closed, EndOfInput
 
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
@@ -45,7 +41,6 @@ class SocketSource(Source):
     """Reads a unix socket.  Owns `sock`; `is_gone` returns whether the peer has closed its end.
 
     `call_home` is called when passed descriptors are next in the queue.  They and all later data stay unread.
-    With a `channel` they are forwarded instead.
     """
 
     def __init__(
@@ -57,13 +52,10 @@ class SocketSource(Source):
         *,
         paused: bool = False,
         call_home: Callable[[], None] | None = None,
-        channel: DescriptorChannel | None = None,
     ) -> None:
         self._sock = sock
         self._is_gone = is_gone
         self._call_home = call_home
-        self._channel = channel
-        self._has_passed = False
         self.needs_home = False
         """Whether descriptors wait that cannot be forwarded."""
         super().__init__(relay, sock.fileno(), post, paused=paused)
@@ -86,21 +78,14 @@ class SocketSource(Source):
         super().close()
         self._sock.detach()
 
-    def _may_read(self) -> bool:
-        """Descriptors must be written before more is read, or they would pile up in the other shim."""
-        self._has_passed &= self._in_flight > 0
-        return super()._may_read() and not self._has_passed
-
     def _most_bytes(self) -> int:
         return _READ_BYTES
 
     def _read(self) -> bytes:
         count, has_descriptors = self._most_bytes(), False
-        if self._call_home is not None or self._channel is not None:
+        if self._call_home is not None:
             count, has_descriptors = _peek(self._sock, count)
         try:
-            if has_descriptors and self._channel is not None:
-                return self._read_descriptors(self._channel, count)
             if has_descriptors and self._call_home is not None:
                 self.pause()
                 self.needs_home = True
@@ -110,29 +95,6 @@ class SocketSource(Source):
         except DescriptorsPassed:
             shut_down(self._sock, socket.SHUT_RDWR)
             return b""
-
-    def _read_descriptors(self, channel: DescriptorChannel, count: int) -> bytes:
-        """Read a packet, or up to `count` bytes of a stream, and announce the descriptors that come with them."""
-        fds: list[int] = []
-        try:
-            if self._sock.type == socket.SOCK_STREAM:
-                before, data = _read_stream(self._sock, count, fds)
-                if not data:
-                    return before
-                if before:
-                    self._deliver(before)
-            else:
-                data = read_socket(self._sock, fds=fds)
-            if fds:
-                try:
-                    channel.send(fds)
-                except OSError as error:
-                    raise DescriptorsPassed from error
-                self._has_passed = True
-                self._post(DescriptorsFollow(relay=self.relay))
-            return data
-        finally:
-            close_all(fds)
 
     def _at_end(self) -> None:
         self.ended = True
@@ -157,25 +119,7 @@ class SocketSink(Sink):
         self._is_gone = is_gone
         self._skips_shutdown = False
         self._sender = [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, struct.pack("3i", *sender))]
-        self._next_fds: list[int] = []
         super().__init__(relay, sock.fileno(), post)
-
-    @property
-    def has_descriptors(self) -> bool:
-        """Whether descriptors wait to be written."""
-        return any(isinstance(data, WithDescriptors) for data in self._buffer)
-
-    def attach_descriptors(self, fds: list[int]) -> None:
-        """Pass `fds` with the next data.  Owns them."""
-        self._next_fds += fds
-        self._delays = False  # the source waits until everything is acknowledged
-
-    def data(self, data: bytes) -> None:
-        """Queue bytes to be written, with the descriptors that were attached since the last."""
-        fds, self._next_fds = self._next_fds, []
-        if self.broken or self.fd < 0:
-            close_all(fds)
-        super().data(WithDescriptors(data, fds) if fds else data)
 
     def leave(self) -> None:
         """Close the descriptor once everything is written, without a shutdown unless `end` has asked for one."""
@@ -190,23 +134,15 @@ class SocketSink(Sink):
     def _report_broken(self) -> None:
         self._post(Closed(relay=self.relay) if self._is_gone() else Broken(relay=self.relay))
 
-    def _drop_queue(self) -> None:
-        close_all(fd for data in self._buffer if isinstance(data, WithDescriptors) for fd in data.fds)
-        super()._drop_queue()
-
     def _write(self, data: bytes) -> int:
-        fds = data.fds if isinstance(data, WithDescriptors) else []
-        ancillary = self._sender + rights(fds)
         if self._sock.type == socket.SOCK_STREAM:
-            size = self._sock.sendmsg([data], ancillary, socket.MSG_DONTWAIT)
-        else:
-            packet, size = first_packet(data)
-            try:
-                self._sock.sendmsg([packet], ancillary, socket.MSG_DONTWAIT)
-            except OSError as error:
-                if error.errno != errno.EMSGSIZE:
-                    raise  # an oversized packet is dropped, and the next one is sent
-        close_all(fds)
+            return self._sock.sendmsg([data], self._sender, socket.MSG_DONTWAIT)
+        packet, size = first_packet(data)
+        try:
+            self._sock.sendmsg([packet], self._sender, socket.MSG_DONTWAIT)
+        except OSError as error:
+            if error.errno != errno.EMSGSIZE:
+                raise  # an oversized packet is dropped, and the next one is sent
         return size
 
     def _finish_if_done(self) -> None:
@@ -274,18 +210,6 @@ def enlarge_send_buffer(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _SEND_BUFFER_BYTES)
     except PermissionError:  # a user gets as much as net.core.wmem_max allows
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
-
-
-def attach_descriptors(channel: DescriptorChannel, sink: Sink | None) -> list[int]:
-    """Act on DescriptorsFollow.  Returns the descriptors, which are open until the sink gets its next data."""
-    fds = channel.receive()
-    if fds is not None and isinstance(sink, SocketSink):
-        sink.attach_descriptors(fds)
-        return fds
-    close_all(fds or ())
-    if sink is not None:
-        sink.mark_broken()  # the data must not arrive without them
-    return []
 
 
 def refuse_descriptors(sock: socket.socket) -> None:

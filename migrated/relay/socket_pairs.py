@@ -18,19 +18,13 @@ from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.sockets.inet_diag import open_diag
 from migrated.probe.sockets.unix_diag import UnixSocket, unix_sockets
 from migrated.probe.status import ProcessVanished
-from migrated.relay.descriptor_channel import DescriptorChannel
-from migrated.relay.socket_ends import refuse_descriptors
 
 
 class JailSockets:
-    """Creates and queries unix sockets in the network namespace of `jail_pid`.
+    """Creates and queries unix sockets in the network namespace of `jail_pid`."""
 
-    `channel`: where the descriptors go that the body passes to the shim's sockets; None unless it is a local guest.
-    """
-
-    def __init__(self, jail_pid: int, channel: DescriptorChannel | None = None) -> None:
+    def __init__(self, jail_pid: int) -> None:
         """Open the jail's network namespace, and a sock_diag socket in it.  Raises OSError."""
-        self.channel = channel
         self._namespace = os.open(f"/proc/{jail_pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         with inside(self._namespace):
             self._diag = open_diag()
@@ -72,11 +66,6 @@ class JailSockets:
             sock.close()
             raise
         return sock
-
-    def limit_passing(self, ours: socket.socket) -> None:
-        """Have a socket of the shim refuse descriptors, unless they can be forwarded."""
-        if self.channel is None:
-            refuse_descriptors(ours)
 
     def known(self) -> dict[int, UnixSocket]:
         """All unix sockets of the namespace, by inode.  Raises OSError."""

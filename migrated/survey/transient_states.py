@@ -77,11 +77,10 @@ def zombie_status_reason(pids: Iterable[int]) -> Reason:
     return NO_REASON
 
 
-def acquired_reason(pids: Collection[int], own_session: int | None) -> Reason:
+def acquired_reason(pids: Collection[int], own_session: int) -> Reason:
     """A reason to stay that the tree has acquired on its host and that would have kept it at home; empty if none.
 
-    `own_session` is the root's session ID.  Pass None if the tree must move even though processes of other sessions
-    would lose their terminals, a child its exit signal, or a process with its own seccomp filter that of the jail.
+    `own_session` is the root's session ID.
     """
     checks = [resource.check(set(pids)) for resource in RESOURCES]
     for pid in pids:
@@ -95,15 +94,15 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> Reason:
                 return Why.NAMED_MAIN_THREAD_ENDED(name=facts.comm)
             if reason := thread_reason(pid):
                 return reason
-            if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
+            if facts.tty_device and facts.sid not in (pid, own_session):
                 return Why.SESSION_TERMINAL()
-            if own_session is not None and _has_own_filter(pid):
+            if _has_own_filter(pid):
                 return Why.SECCOMP()
             if reason := descriptor_limit_reason(pid) or listed(
                 [why for one in checks for why in one.acquired_reasons(pid)]
             ):
                 return reason
-            if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
+            if facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason
     return reserved_reason(pids)
 

@@ -155,7 +155,7 @@ class Link(MessageLink):
     def serving_sync_points(
         self, scope: SyncScope, synchronize: Synchronize, job: int = 0
     ) -> contextlib.AbstractContextManager[None]:
-        """On a host: see `SyncPoints.serving`.  A local guest has no FUSE proxy, and so no sync points."""
+        """On a host: see `SyncPoints.serving`."""
         if not isinstance(self._order, RequestOrder):
             return contextlib.nullcontext()
         return self._order.sync_points.serving(job, scope, synchronize)

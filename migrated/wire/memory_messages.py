@@ -40,7 +40,7 @@ class MemoryLayout(Message, tag="MemoryLayout"):
 
     `can_stream`: by the page stream, and not only through CRIU's page server.  `pids`: its processes, by PID at
     home.  `areas`: what to pre-copy of each; if there are none, `why_not` gives the reason.  `would_multiply`: see
-    `migrated.probe.forked_memory`.  `why_not_on`: a reason against a move on, or home as a local guest.
+    `migrated.probe.forked_memory`.  `why_not_on`: a reason against a move on.
     """
 
     can_stream: bool

@@ -2,9 +2,6 @@
 
 A resource kind defines its own messages and sections in its folder.  The host is trusted with its guest and nothing
 else: every field that reaches the kernel at home is checked where it is used.  Pure.
-
-A home shim of the previous release can meet a local guest's shim of this one.  So a release keeps the tags and field
-names of the previous one, and a new field needs a default.
 """
 
 from __future__ import annotations

@@ -28,7 +28,6 @@ class GuestOffer(msgspec.Struct, frozen=True, kw_only=True):
     guard_regions: bool
     migration_id: str
     token: str
-    root: str
     pages_from: int
     pid: int
     uid: int
@@ -59,7 +58,6 @@ class Reservation(msgspec.Struct, frozen=True):
     destination: Destination
     hello: Hello
     ports: Ports
-    root: str
     streamed: bool
     may_precopy: bool = False
     may_compress: bool = False

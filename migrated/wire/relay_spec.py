@@ -21,8 +21,7 @@ class RelaySpec(msgspec.Struct):
     """Describes one open file description that stays at home.
 
     `key`: CRIU's name for it in the images of this move.  For a FIFO, which CRIU opens by path, it is "PID/FD" of a
-    process that holds it.  The kind "file" is not relayed but handed to a local guest, and has the key
-    "proc/PID/fd/FD".
+    process that holds it.
 
     `inward`: data flows from home to the body.  `outward`: from the body to home.  `packets`: each write is a packet.
     `is_lent`: when the body ends, what it has not read of this pipe is returned for other readers.

@@ -52,7 +52,7 @@ class MoveRequest(msgspec.Struct, frozen=True, tag_field="op", tag="move"):
 
 
 class HomeRequest(msgspec.Struct, frozen=True, tag_field="op", tag="home"):
-    """Bring the tree home: in place, or else as a local guest of `destination`.  The result is a MoveReport."""
+    """Bring the tree home.  The result is a MoveReport.  Only shims of PREVIOUS_PROTOCOL read the fields."""
 
     destination: Destination
     hints: Hints = NO_HINTS
@@ -157,7 +157,7 @@ class MoveReport(msgspec.Struct):
 
     @property
     def has_moved(self) -> bool:
-        """False for a local guest that has stayed one."""
+        """False if a shim of PREVIOUS_PROTOCOL has left its local guest as it was."""
         return self.in_place or self.origin != self.target or self.bytes > 0
 
 

@@ -88,4 +88,4 @@ async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reserv
         raise MosixError("bad-message", f"Node {destination.node} answered the offer with no usable ports.") from None
     if why := clock_obstacle(destination.node, asked_s, ports.time_s, time.time()):
         raise MosixError("incompatible", f"No program starts on node {destination.node}: {why}.", 255)
-    return Reservation(destination, hello, ports, "mfs", streamed=False)
+    return Reservation(destination, hello, ports, streamed=False)

@@ -46,7 +46,7 @@ class Evacuation:
     async def expel(self, progress: Progress = nobody_listens) -> int:
         """Send every guest home and return how many left. Raises MosixError if any remain.
 
-        A local guest, which is a process of this node in a jail, is already home.
+        A process of this node that the previous release has put into a jail here is already home.
         """
         return await self._empty(
             lambda: [guest.pid for guest in self._migration.guests() if guest.home != self._own_node()],

@@ -9,8 +9,6 @@ import logging
 import time
 from typing import Any
 
-import msgspec
-
 from balancer.guest_workers import reason_to_return
 from balancer.node import BalancerCore
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
@@ -108,5 +106,4 @@ class GuestWorkers:
             objection = self._advice.objection(away.pid, self._node.number)
         if objection:
             raise MosixError("unwanted", f"Process {away.pid} stays on node {peer.node}: {objection}.", 255)
-        hints = msgspec.structs.replace(self._advice.hints(away.pid), with_children=True)
-        return dict(await self._migration.move(away.pid, "home", no_progress, hints))
+        return dict(await self._migration.move(away.pid, "home", no_progress, self._advice.hints(away.pid)))

@@ -91,7 +91,7 @@ class _Shutdown:
                 self._own_daemon.wait(_ANSWER_S)
 
     def _guests(self) -> list[GuestRecord]:
-        """The guests to expel. A process of this node that was restored here as a local guest is already home."""
+        """The guests to expel. A process of this node that the previous release has jailed here is home."""
         guests = *known_guests(self._paths.run_dir), *placed_guests(self._paths.run_dir)
         return [guest for guest in guests if guest.home != self._node]
 

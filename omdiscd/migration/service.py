@@ -130,7 +130,7 @@ class Migration:
         self.read = Readers(self.service.shims).read
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
-        if offer.get("root") != "local" and (why := self._refusal_of_root(offered_uids(offer))):
+        if why := self._refusal_of_root(offered_uids(offer)):
             return f"{why.capitalize()}."
         return self.refusal_of_guests()
 

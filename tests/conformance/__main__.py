@@ -129,7 +129,7 @@ def _moving_cluster(name: str, settings: str, is_unequal: bool) -> Iterator[Clus
 
 
 def _print(row: Row, found: dict[str, Verdict], seconds: float) -> None:
-    words = " ".join(f"{found[way].result + ('*' if found[way].behind else ''):8}{found[way].place}" for way in found)
+    words = " ".join(f"{found[way].result:8}{found[way].place}" for way in found)
     print(f"{seconds:5.0f} {row.title:32} {words}", flush=True)
     for text in dict.fromkeys(f"{verdict.result}: {verdict.text}" for verdict in found.values() if verdict.text):
         ways = [way for way, verdict in found.items() if f"{verdict.result}: {verdict.text}" == text]

@@ -47,7 +47,7 @@ class RecoveryRun(Run):
                 return Verdict(KILLED, why)
             if self._is_recovered():
                 if verdict.text.startswith("it lasted "):  # a recovered job has paused
-                    verdict = Verdict("pass", "", verdict.behind)
+                    verdict = Verdict("pass")
                 verdict.place = RECOVERED
         return verdict
 

@@ -51,14 +51,13 @@ _SETTLE_S = 0.15
 
 
 class Verdict(msgspec.Struct):
-    """The result of one run: "pass", "refused" or "fail".  `text`: why.  `behind`: it came home as a local guest.
+    """The result of one run: "pass", "refused" or "fail".  `text`: why.
 
     `place`, in the way PLACED: one of PLACES.
     """
 
     result: str
     text: str = ""
-    behind: bool = False
     place: str = ""
 
 
@@ -86,7 +85,6 @@ class Conversation(abc.ABC):
         self.row = row
         self.moves = list(moves)
         self.refusals: list[str] = []
-        self.behind = False
         self.pid = 0
         self.directory = f"{HOME_DIRECTORY}/{row.group}-{row.name}-{way.replace(', ', '-').replace(' ', '-')}"
         self._buffer = b""
@@ -119,10 +117,10 @@ class Conversation(abc.ABC):
             with self._start() as process:
                 self._converse(process)
         except (Failed, OSError, TimeoutError, TimeoutExpired) as error:
-            return Verdict("fail", str(error), self.behind)
+            return Verdict("fail", str(error))
         if self.refusals:
-            return Verdict("refused", self.refusals[0], self.behind)
-        return Verdict("pass", "", self.behind)
+            return Verdict("refused", self.refusals[0])
+        return Verdict("pass")
 
     def _converse(self, process: Program) -> None:
         passed = False
@@ -177,8 +175,6 @@ class Conversation(abc.ABC):
         if done is None:
             return True
         if done.returncode == 0:
-            facts = json.loads(done.stdout)["data"]
-            self.behind = self.behind or (to == "home" and not facts.get("in_place", True))
             return True
         self.moves.clear()
         said = (done.stdout + done.stderr).strip()

@@ -56,7 +56,6 @@ GROUPS = {
     "trees": "process trees, fork and exec",
     "kinship": "process groups, subreapers and parent-death signals",
     "stopped": "stopped processes",
-    "behind": "processes that run at home as local guests",
     "rejoined": "a parent that moves while its child is away",
     "identity": "ids, names and scheduling attributes",
     "rights": "credentials and capabilities",

@@ -28,7 +28,7 @@ _TOGETHER = (
     trees/with_child trees/shared_memory stopped/child stopped/from_home kinship/back_to_group
     kinship/ended_in_group
     """,
-    "ipc/own_undo ipc/queue behind/tmpfile behind/locked",  # the last two come home as local guests
+    "ipc/own_undo ipc/queue",
 )
 _ALONE = """
 senders/identity senders/answers pipes/waiting_data pipes/end_of_file lying/several_unread lying/sizes

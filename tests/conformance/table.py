@@ -21,7 +21,7 @@ RESULTS = Path(__file__).with_name("results.tsv")
 BEGIN, END = "<!-- table: make conformance -->", "<!-- end of the table -->"
 _NOT_RUN = "not run"
 _WORDS = {"pass": "yes", "refused": "refused", "fail": "no"}
-_COUNTED = ("rows", "yes in every way", "of these, as a local guest")
+_COUNTED = ("rows", "yes in every way")
 _REFUSAL_PREFIX = re.compile(r"^(\w+: )?Process is unmovable: ")
 
 
@@ -29,13 +29,11 @@ class Result(msgspec.Struct, frozen=True):
     """The latest result of one row.
 
     `ways`: "yes", "refused", "no" or "not run" for each of WAYS, in that order.
-    `local_guest`: in at least one way the process was restored at home as a local guest.
     `reasons`: why it was refused, or what failed.
     `placed`: one of PLACES, "no" or "not run".  `placed_reason`: why it was not away throughout, or what failed.
     """
 
     ways: tuple[str, ...] = (_NOT_RUN,) * len(WAYS)
-    local_guest: bool = False
     reasons: str = ""
     placed: str = _NOT_RUN
     placed_reason: str = ""
@@ -53,7 +51,6 @@ def updated(result: Result, verdicts: Mapping[str, Verdict]) -> Result:
         result = msgspec.structs.replace(
             result,
             ways=tuple(_WORDS[moved[way].result] if way in moved else _NOT_RUN for way in WAYS),
-            local_guest=any(verdict.behind for verdict in moved.values()),
             reasons=" ".join("; ".join(dict.fromkeys(reasons)).split()),
         )
     if placed := verdicts.get(PLACED):
@@ -104,7 +101,7 @@ def _ways_not_passed(result: Result) -> str:
 def _counts(results: Sequence[Result]) -> list[str]:
     passed = [result for result in results if result.passed]
     placed = (sum(result.placed == place for result in results) for place in PLACES)
-    return list(map(str, (len(results), len(passed), sum(result.local_guest for result in passed), *placed)))
+    return list(map(str, (len(results), len(passed), *placed)))
 
 
 def _markdown(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
@@ -121,7 +118,6 @@ def _load(store: Path) -> dict[str, Result]:
         return {
             line["row"]: Result(
                 tuple(line.get(way, _NOT_RUN) for way in WAYS),
-                line["local guest"] == "yes",
                 line["reasons"],
                 line.get(PLACED, _NOT_RUN),
                 line.get("placed reason", ""),
@@ -133,7 +129,6 @@ def _load(store: Path) -> dict[str, Result]:
 def _save(store: Path, results: Mapping[Row, Result]) -> None:
     with store.open("w", newline="") as file:
         writer = csv.writer(file, delimiter="\t", lineterminator="\n")
-        writer.writerow(["row", "reasons", *WAYS, "local guest", "placed reason", PLACED])
+        writer.writerow(["row", "reasons", *WAYS, "placed reason", PLACED])
         for row, result in results.items():
-            local_guest = "yes" if result.local_guest else "no"
-            writer.writerow([row.title, result.reasons, *result.ways, local_guest, result.placed_reason, result.placed])
+            writer.writerow([row.title, result.reasons, *result.ways, result.placed_reason, result.placed])

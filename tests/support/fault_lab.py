@@ -77,8 +77,8 @@ def failing(node: Node, step: str) -> Iterator[None]:
 def barring(top: Path) -> Iterator[None]:
     """Act as an administrator who closes the directory `top`/barred to users when the file `top`/bar appears.
 
-    A job that has entered it while away then cannot be restored in place.  It can still become a local guest.  The
-    directory is opened again when that file is made executable.
+    A job that has entered it while away then cannot come home.  The directory is opened again when
+    that file is made executable.
     """
     directory, request, is_over = top / "barred", top / "bar", threading.Event()
 

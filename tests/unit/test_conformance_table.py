@@ -17,7 +17,6 @@ REFUSED = PASSED | {
     "away, home": Verdict("refused", "home: Process is unmovable: it is traced"),
     "after failed moves": Verdict("refused", "Process is unmovable: it is traced."),
 }
-LOCAL_GUEST = PASSED | {"away, home": Verdict("pass", behind=True)}
 
 
 def written(directory: Path, verdicts: dict[Row, dict[str, Verdict]]) -> str:
@@ -29,17 +28,17 @@ def written(directory: Path, verdicts: dict[Row, dict[str, Verdict]]) -> str:
 
 
 def test_it_lists_the_exceptions_and_counts_the_rest(tmp_path: Path) -> None:
-    text = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
+    text = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: PASSED})
     assert "| files/two | refused in 3, 6 | it is traced |\n" in text
     assert "files/one" not in text
-    assert "\n| 3 | 2 | 1 | 0 | 0 | 0 |\n" in text
+    assert "\n| 3 | 2 | 0 | 0 | 0 |\n" in text
     assert text.startswith("before\n")
     assert text.endswith("\nafter\n")
     assert "stale" not in text
 
 
 def test_a_run_of_some_rows_keeps_the_results_of_the_others(tmp_path: Path) -> None:
-    whole = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
+    whole = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: PASSED})
     failed = written(tmp_path, {ONE: PASSED | {"away": Verdict("fail", 'offset\tis "3"\nnot 4')}})
     assert '| files/one | **no** in 2 | offset is "3" not 4 |\n' in failed
     assert written(tmp_path, {}) == failed
@@ -50,7 +49,7 @@ def test_what_was_not_run_does_not_count_as_passed(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: {"away": Verdict("pass")}})
     assert "| files/one | not run in 1, 3, 4, 5, 6 |" in text
     assert "| locks/three | not run in 1, 2, 3, 4, 5, 6 |" in text
-    assert "\n| 3 | 0 | 0 | 0 | 0 | 0 |\n" in text
+    assert "\n| 3 | 0 | 0 | 0 | 0 |\n" in text
 
 
 def test_the_placed_column_is_kept_apart_from_the_moves(tmp_path: Path) -> None:
@@ -58,7 +57,7 @@ def test_the_placed_column_is_kept_apart_from_the_moves(tmp_path: Path) -> None:
     placed = Verdict("pass", place="away"), Verdict("fail", "EPERM", place="away"), Verdict("pass", place="recalled")
     text = written(tmp_path, {row: {PLACED: verdict} for row, verdict in zip(ROWS, placed, strict=True)})
     assert "| files/two | a \\| b | EPERM |\n" in text
-    assert "\n| 3 | 3 | 0 | 1 | 1 | 0 |\n" in text
+    assert "\n| 3 | 3 | 1 | 1 | 0 |\n" in text
     assert written(tmp_path, {TWO: PASSED}) == text
 
 

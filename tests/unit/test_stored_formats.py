@@ -70,6 +70,7 @@ def test_guest_record(release, tmp_path):
     del sample["shim_start_ticks"]
     assert sample.pop("version", 1) == 1
     guest = read_guest(tmp_path)
+    assert not sample["hints"].pop("with_children", False)  # it concerned only moves home
     assert holds_all_of(sample.pop("hints"), guest.hints)
     assert holds_all_of(sample, guest)
 

@@ -23,7 +23,7 @@ def seccomp_mode():
 before = seccomp_mode()
 while os.dup(1) < 63:
     pass
-os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
+os.getpriority(os.PRIO_USER, 0)  # a recall
 os.close(63)
 print("result", before, seccomp_mode(), resource.getrlimit(resource.RLIMIT_NOFILE), time.time() > 0, flush=True)
 """

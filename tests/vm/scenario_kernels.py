@@ -23,7 +23,7 @@ BUILT = "build/conformance-bookworm"
 PYTHON = "/usr/lib/openmosix/venv/bin/python"
 ON_NODE = "import runpy, sys; sys.path.append('.'); runpy.run_module('tests.conformance.on_node', {}, '__main__', True)"
 """The package's Python does not look for modules in the working directory."""
-IN_PLACE = Verdict("pass", behind=False)
+IN_PLACE = Verdict("pass")
 # POSIX timers, eventfd semaphores, FUSE_EXPIRE_ONLY, MAP_DROPPABLE, and the vdso.
 FALLBACKS = [
     "clocks/posix_timer",
@@ -153,7 +153,6 @@ def protected_round_trip(home: Machine, host: Machine, variables: str = "") -> N
     assert set(job.lines) == {"ready", "intact"}
     journal = home.root(f"journalctl -o cat --since {since}")
     assert "no_page_stream" not in journal
-    assert "behind_the_deputy" not in journal
 
 
 @on("ptrace")

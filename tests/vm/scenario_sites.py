@@ -46,9 +46,6 @@ def test_moves_to_and_from_a_kernel_without_ipv6(pair: Pair) -> None:
 
     def round_trip(home: Machine, host: Machine) -> None:
         job = go_away(home, host, f"{WITHOUT_FEATURES} {ECHOES}")
-        if home is without_ipv6:
-            job.signal("USR2")  # Now it comes home behind its deputy: then neither side has IPv6.
-            job.wait_for_line("children=1")
         come_home(job)
         if home is without_ipv6:
             assert {line.split()[0] for line in job.lines} == {"AF_INET"}

@@ -46,24 +46,6 @@ def test_limits_hold_away(pair: Pair) -> None:
 
 
 @on("12+12")
-def test_limits_hold_behind_the_deputy(pair: Pair) -> None:
-    one, two = pair
-    job = one.start(f"{IN_SCOPE} {LIMITED}")
-    job.goes_on()
-    job.migrate(two.number)
-    job.signal("USR2")  # It starts a child, and connects to itself.
-    job.wait_for_line("child")
-    job.migrate("home")
-    assert report_of(job) == "threads=10 score=0"
-    jail = jail_of(one)
-    assert_delegated(one, jail)
-    assert one.root(f"cat {jail}/job/cpu.max") == "70000 100000"
-    job.signal("USR1")
-    assert job.wait() == KILLED
-    assert "taken" not in job.lines
-
-
-@on("12+12")
 def test_a_guest_outlives_a_stop_of_the_daemon(pair: Pair) -> None:
     one, two = pair
     assert two.root("systemctl show --value -p WatchdogUSec omdiscd") == two.root(

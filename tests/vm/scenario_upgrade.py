@@ -5,7 +5,7 @@ from tests.vm.packages import package
 from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
 
-# Its children are born away, so it comes home behind its deputy. A faster loop would keep an emulated node busy.
+# Its children are born away. A faster loop would keep an emulated node busy.
 SHELL_LOOP = "bash -c 'while sleep 10; do echo $((++n)); done'"
 CHECKPOINT = "before the upgrade"
 

@@ -1,4 +1,4 @@
-"""Why a body cannot be restored in place.  It can still come home as a local guest, so there is no advice."""
+"""Why a body cannot be restored in place."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ class WhyNotBack(Catalog):
     """The reasons against a restore in place."""
 
     # Its processes.
-    FORKED_MEMORY_AWAY = "its processes share memory since their fork, of which each would get a copy"
     ROOT_ENDING = "its first process is about to end"
     ADOPTED = "process {member} was adopted while away"
     NEW_SESSION = "process {member} is in a session that was begun while away"
@@ -46,9 +45,7 @@ class WhyNotBack(Catalog):
     CLOSED_LOCKED_FILE = "it has closed a file at home that it has locked"
     REOPENED_LOCKED_FILE = "it has opened a file again that it had locked"
     UNKNOWN_LOCK = "it is not known through which of its descriptors it holds a lock"
-    LOCK_AS_LOCAL_GUEST = "it has locked a file behind its deputy"
     OUTPUT_UNREAD = "a reader of its output does not read"
-    SHARED_INPUT_UNREAD = "it has not read what it was given of a pipe that others read, too"
     SOCKETS_UNREAD = "{count} of its unix sockets hold what it has not read"
     SOCKETS_OVERFULL = "its unix sockets are sent more than they hold"
     UNACCEPTED = "{count} calls wait for it to accept them"

@@ -132,8 +132,7 @@ class Why(Catalog):
     NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _CLOSE_DEVICE, "mmap_dev"
     FORKED_MEMORY = (
         "it shares memory since a fork, and a move would make {copies_mib} MiB of copies",
-        "Memory stays shared only between a parent and its children that move together. "
-        "A worker moves alone if its home has room to take its copy back.",
+        "Each process comes home with its own copy, so it moves only if its home has room for that.",
     )
     RESERVED_MEMORY = "it reserves {reserved_gib} GiB of address space, far more than it uses", _START_THERE
     HUGE_PAGES = "it has reserved huge pages (hugetlb) mapped", _START_THERE
@@ -202,7 +201,6 @@ class Why(Catalog):
     SHARED_INOTIFY = "it shares an inotify instance with process {other}, which stays", _PARENT
     WATCHES_READS = "descriptor {fd} watches for files being opened or read", _CLOSE
     WATCHES_ONCE = "descriptor {fd} has an inotify watch that fires only once", "It can move once that watch has fired."
-    WATCHES_AS_LOCAL_GUEST = "it uses inotify as a local guest, and would miss the events during a move", _LATER
     UNREAD_INOTIFY = "it has inotify events to read first", _MOMENT
 
     # Pipes and terminals.
@@ -213,7 +211,6 @@ class Why(Catalog):
         "holds both ends of a FIFO that others hold too: {path}",
         "If that is the jobserver of GNU make, run make with --jobserver-style=pipe. " + _PARENT,
     )
-    UNREAD_FIFO = "it has data of a FIFO to read first", _MOMENT
     CONSOLE = "leads the session of a console", "Move the programs that it starts instead."
     SHARED_MASTER = (
         "holds a terminal that others use: descriptor {fd} is its master",
@@ -249,7 +246,6 @@ class Why(Catalog):
     ABSTRACT_LISTENER = "descriptor {fd} listens at an abstract name", _CLOSE
     DESCRIPTOR_IN_FLIGHT = "a descriptor that was sent to one of its sockets is not received yet", _MOMENT
     SENT_DESCRIPTOR_IN_FLIGHT = "a descriptor that it has sent is not received yet", _MOMENT
-    SHARES_PASSED_FILE = "a descriptor that it has sent or received is in flight, or another process has it too", _LATER
 
     # Semaphores and message queues.
     KEYED_IPC = "{what} with a key", _START_THERE

@@ -2,8 +2,7 @@
 
 These are a name that the jail's /proc or /dev/pts lacks, a listing of one of the two, a device outside /dev (MFS is
 mounted nodev), a program that may be executed but not read (the file server has the user's rights), and the name of an
-open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.  A local guest
-has no covers, and needs home for /proc/net too.
+open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.
 
 A move also changes the start time of a process and the inode numbers of its sockets.  Programs that look after
 processes by their PIDs keep those numbers to know them again, so they need home before they read one.  Only the
@@ -33,7 +32,7 @@ from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import acting_as
-from migrated.linux.procfs import has_other_user_namespace, read_path_argument
+from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
 from migrated.linux.syscalls import open_on_mount
 from migrated.probe.fds import COUNTER
@@ -41,7 +40,6 @@ from migrated.probe.maps import own_id, read_status
 
 _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
-_NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
 _WITH_NUMBERS: Final = re.compile(rb"/proc/(\d+|self(?=/stat))/(stat|fd)/?")
 _OF_PROCESSES: Final = re.compile(rb"/proc(/\d+(/\w+)?)?/?")
 _DESCRIPTOR: Final = re.compile(rb"/proc/(\d+)/fd/(\d+)")
@@ -85,13 +83,11 @@ def is_examined(call: InterceptedCall) -> bool:
     return is_question(call) or (call.number in LOOKUPS and any(call.address >> 32 in part for part in OWN_CODE))
 
 
-def examine(call: InterceptedCall, originals: Container[int], *, is_local: bool) -> HomeNeed | OwnStat | None:
+def examine(call: InterceptedCall, originals: Container[int]) -> HomeNeed | OwnStat | None:
     """What the call needs; None if it may run here.  `originals`: the guest's PIDs that home has.  May block."""
     try:
-        if is_local and has_other_user_namespace(call.tid):
-            return None  # a sandbox, which has other processes than home's
         lookup = _decode(call)
-        need = _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup, is_local=is_local)
+        need = _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup)
         if isinstance(need, HomeNeed) and _OF_PROCESSES.fullmatch(lookup.path):
             status = read_status(call.tid)
             if own_id(status, "NStgid") not in originals:  # its user knows the child's name, but not these numbers
@@ -115,11 +111,11 @@ def _decode(call: InterceptedCall) -> _Lookup:
     return _Lookup(call.tid, verb, directory, read_path_argument(call.tid, address), flags)
 
 
-def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
+def _examine(lookup: _Lookup) -> HomeNeed | None:
     if not lookup.path:
         return None
     root, only_path = f"/proc/{lookup.tid}/root", os.O_PATH | os.O_CLOEXEC
-    served = 0 if is_local else stat_cached(root).st_dev
+    served = stat_cached(root).st_dev
     with contextlib.ExitStack() as opened:
         is_absolute, no_follow = lookup.path.startswith(b"/"), lookup.flags & os.O_NOFOLLOW
         start = os.open(root, only_path) if is_absolute else open_descriptor(lookup.tid, lookup.directory)
@@ -165,8 +161,7 @@ def _need_of_socket(lookup: _Lookup) -> HomeNeed | None:
 
 
 def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack) -> HomeNeed | None:
-    """Examine a path name by name.  `served`: the device of MFS, or 0 for a local guest."""
-    is_local = not served
+    """Examine a path name by name.  `served`: the device of MFS."""
     steps: list[str] = []
 
     def note(directory: int, name: bytes) -> None:
@@ -182,9 +177,7 @@ def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack
         if steps and _NUMBERED.fullmatch(steps[-1]):
             return HomeNeed(f"use {steps[-1]}", steps[-1])
     for step in steps:
-        if is_local and _NETWORK.fullmatch(step):
-            return HomeNeed(f"use {step}")
-        if not is_local and (found := _PROCESS_FILE.fullmatch(step)):
+        if found := _PROCESS_FILE.fullmatch(step):
             cover_process_files(lookup.tid, found[1])
     return None if fd is None else _need_of_file(lookup, fd, served)
 

@@ -3,7 +3,7 @@
 /dev and /sys each get a mount of HomePaths.  /proc must stay, for the directories of processes.  Each of its other
 entries is covered by its *stand-in*, an inode of the same type below STAND_INS in the mount on /dev.  The paths that
 the host serves are mounted again on top, where they cost no request.  The directories of the placeholder
-ancestors are covered too: by stand-ins on a host, and by the real ones for a local guest.
+ancestors are covered too by stand-ins.
 
 No mount can cover a PID that the jail lacks; see examined_lookups.py.
 """
@@ -14,15 +14,13 @@ import contextlib
 import os
 import stat
 from collections.abc import Iterable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 from migrated.core.reasons.staying import Why
 from migrated.guest.covers.home_paths import HomePaths
 from migrated.guest.covers.recall_mount import Enter, in_jail
-from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, SERVED, STAND_INS, ancestors_of, needs_home
-from migrated.jail.spec import JailSpec
+from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, SERVED, STAND_INS, needs_home
 from migrated.linux import fs_syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import read_descriptors
@@ -78,16 +76,6 @@ class KernelMounts:
         """Stop serving them.  Idempotent."""
         self._dev.close()
         self._sys.close()
-
-
-async def show_real_ancestors(init_pid: int, spec: JailSpec) -> None:
-    """For a local guest: mount this node's directories of its ancestors in its /proc.  Raises OSError."""
-    with contextlib.ExitStack() as opened:
-        trees: dict[str, int] = {}
-        for path in ("/proc/1", *ancestors_of(spec)):
-            with contextlib.suppress(FileNotFoundError):  # it has ended
-                trees |= _clone({path: path}, opened)
-        await in_jail(init_pid, partial(_attach, trees))
 
 
 def open_cover_reason(pids: Iterable[int]) -> Reason:

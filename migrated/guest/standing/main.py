@@ -64,4 +64,4 @@ def _guest_spec(standing: StandingSpec) -> GuestSpec:
     """What all jobs have in common.  PID 0 stands for the jail."""
     shared = msgspec.structs.asdict(standing)
     del shared["owner"], shared["account"], shared["other_accounts"]
-    return GuestSpec(**shared, root="mfs", pages_from=standing.home, uid=standing.owner.uid, pid=0, command="")
+    return GuestSpec(**shared, pages_from=standing.home, uid=standing.owner.uid, pid=0, command="")

@@ -22,8 +22,6 @@ class PresentRequest:
     """The answer to the offer that was sent before the survey, until an attempt takes it."""
     is_recall: bool = False
     """The process waits anyway during a recall."""
-    is_undumpable: bool = False
-    """Whether it has failed to make the body a local guest."""
     precopies: int = 0
     """How many of its attempts have begun with rounds."""
 

@@ -86,7 +86,7 @@ def _may_hold_lock(home: HomeState, session: HostSession, states: list[BodyState
 
 def as_return(session: Session, captured: Captured, states: list[BodyState]) -> Return:
     """A point as a return.  It has no file server, since the files that one has open are no longer the point's."""
-    return Return(Session(session.node, session.link, is_local=False, has_file_server=True), captured, states)
+    return Return(Session(session.node, session.link), captured, states)
 
 
 def check_restore(home: HomeState, back: Return) -> None:

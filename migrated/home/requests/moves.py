@@ -43,8 +43,6 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _ANSWER_S = scaled(2.0)
-_BY_CRIU_ONLY = Why.STARTED_32_BIT, Why.SHARES_PASSED_FILE
-"""Why a host may be unable to capture a process for a restore in place, although it can dump it."""
 _RULES = (
     RetryRule(NotNow, times=9, wait_s=0.1),
     RetryRule(
@@ -55,8 +53,8 @@ _RULES = (
     ),
     RetryRule(Pinned, times=30, wait_s=scaled(5.0)),
 )
-_MUST_BE_IN_PLACE = RetryRule(NotInPlace, times=5, wait_s=0.1)
-"""For a rejoin and a recall, to which a local guest is of little use.  Many obstacles are brief."""
+_RETURN_RULE = RetryRule(NotInPlace, times=12, wait_s=0.1)
+"""Many obstacles are brief.  The attempts outlast a GracePeriod, after which a return removes some of the others."""
 
 
 class HomeMoves:
@@ -152,16 +150,9 @@ class HomeMoves:
             if not await self._host_answers():
                 return await self._recover(progress, may_be_inexact=request.may_be_inexact)
             request = RejoinRequest()
-        if isinstance(request, RejoinRequest) or (isinstance(request, HomeRequest) and request.hints.with_children):
-            retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
-            return await retries.run(lambda: self._in_place(progress))
+        if isinstance(request, HomeRequest | RejoinRequest):
+            return await Retries(_RETURN_RULE, *_RULES).run(lambda: self._in_place(progress))
         home.request.hints, destination = request.hints, request.destination
-        if isinstance(request, HomeRequest):
-            retries = Retries(_MUST_BE_IN_PLACE, *_RULES) if is_recall else Retries(*_RULES)
-            try:
-                return await retries.run(lambda: self._bring_home(destination, progress, retries))
-            except Pinned:
-                return await self._home_as_guest(destination, progress)
         async with offering_early(home, destination) if home.state is State.LOCAL else contextlib.nullcontext():
             return await Retries(*_RULES).run(lambda: self._move(destination, progress))
 
@@ -173,9 +164,9 @@ class HomeMoves:
         self._start_supervisor()
         return report
 
-    async def _move_on(self, destination: Destination, progress: ReportProgress, root: str = "mfs") -> MoveReport:
+    async def _move_on(self, destination: Destination, progress: ReportProgress) -> MoveReport:
         old = self._current_dispatcher()
-        reservation, rounds = await prepare_onward(self._home, destination, old, progress, root=root)
+        reservation, rounds = await prepare_onward(self._home, destination, old, progress)
         async with cancelling_on_failure(self._home.spec, reservation), resuming_on_failure(old):
             self._current_dispatcher()  # the process may have ended meanwhile
         await self._stop_supervisor()
@@ -188,36 +179,6 @@ class HomeMoves:
         report.members = self._home.originals.descendants.start_ticks
         self._start_supervisor()
         return report
-
-    async def _bring_home(self, here: Destination, progress: ReportProgress, retries: Retries) -> MoveReport:
-        """Restore in place.  If that is impossible and not to be retried, make the body a local guest."""
-        home = self._home
-        try:
-            return await self._in_place(progress)
-        except NotInPlace as obstacle:
-            dispatcher = self._current_dispatcher()
-            if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE or dispatcher.has_orphans or dispatcher.has_body_ended:
-                raise
-            needs_own_files = home.is_recalled and home.session is not None and home.session.has_file_server
-            if home.record.node == here.node and not needs_own_files:  # already a local guest
-                return self._stays_here(here)
-            _log.info("home.behind_the_deputy", extra={"pid": home.pid, "why": obstacle.message})
-            return await self._as_local_guest(here, progress)
-
-    async def _as_local_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
-        """If CRIU cannot take the tree, as with a path that is too long, a restore in place is the last way."""
-        try:
-            return await self._move_on(here, progress, root="local")
-        except GuestFailed as failure:
-            if is_transient(failure):
-                raise
-            self._home.request.is_undumpable = True
-            try:
-                return await self._in_place(progress)
-            except NotInPlace:
-                raise failure from None
-            finally:
-                self._home.request.is_undumpable = False
 
     async def _in_place(self, progress: ReportProgress) -> MoveReport:
         """One attempt.  Other placed jobs get the port for pages in between: the obstacle may be waiting for them."""
@@ -237,8 +198,6 @@ class HomeMoves:
                 self._start_supervisor()
                 if isinstance(error, GuestFailed) and Why.ALL_ENDED.is_among(error.causes):
                     self._supervisor.orphans_stay.set()
-                if isinstance(error, GuestFailed) and any(why.is_among(error.causes) for why in _BY_CRIU_ONLY):
-                    raise NotInPlace(home.pid, error.causes) from error
                 raise
         if dispatcher.ended is not None:
             await self._supervisor.end_after_return(dispatcher.ended)
@@ -259,16 +218,6 @@ class HomeMoves:
         async with self._unsupervised():
             self._home.request.is_recall = True  # so it cannot be called off
             return await recover(self._home, progress, may_be_inexact=may_be_inexact)
-
-    async def _home_as_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
-        """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
-        if self._home.record.node == here.node:
-            return self._stays_here(here)
-        return await self._move_on(here, progress)
-
-    def _stays_here(self, here: Destination) -> MoveReport:
-        members = self._home.originals.descendants.start_ticks
-        return MoveReport(self._home.pid, here.node, here.node, in_place=False, members=members)
 
     def _current_dispatcher(self) -> HomeDispatcher:
         if self._home.state is not State.AWAY or self._dispatcher is None:

@@ -1,7 +1,7 @@
 """What a placed job may do: the rules of `syscall_table`, and more calls that are intercepted.  Does no I/O.
 
-A placed job has no network, and cannot become a local guest.  It is recalled before it gets into a state that a restore
-in place could not recreate.  That is a precaution: if the recall fails, the call runs on the host.
+A placed job has no network.  It is recalled before it gets into a state that a restore in place could not recreate.
+That is a precaution: if the recall fails, the call runs on the host.
 """
 
 from __future__ import annotations
@@ -164,5 +164,5 @@ def placed_filter(
         frozenset([STATS_OPTION] * stats + [POLLS_OPTION] * polls),
         entries_of(may_fork=may_fork, for_compilers=for_compilers),
     )
-    program = syscall_filter.compile_filter([pid], children, options, allows_i386=False, entries=entries)
+    program = syscall_filter.compile_filter([pid], children, options, entries)
     return program if may_fork else syscall_filter.failing(_CLONE3, errno.ENOSYS) + program

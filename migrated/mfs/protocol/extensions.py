@@ -1,7 +1,7 @@
 """The codes of the messages that MFS adds to FUSE.  Pure.
 
 Home sends them like the kernel's notifications (`Notify`), and the proxy consumes them.  A proxy ignores a code that it
-does not know.  /mfs and local guests can have the previous release at the other end, so its values must not change.
+does not know.  /mfs can have the previous release at the other end, so its values must not change.
 """
 
 from __future__ import annotations

@@ -16,9 +16,6 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks, watched_kinds
 from migrated.ptrace.fd_state import is_same_open_file
 
-KEPT_S = 5.0
-"""How long events are kept: longer than a restore in place takes."""
-
 InotifyEvent = tuple[int, int, int, bytes]
 """An event: the id of the watched file, mask, cookie and name."""
 REPLAYED = 0x3CE
@@ -81,7 +78,6 @@ class InotifyBacklog:
         self._noted_bytes: dict[int, int] = {}
         self._unconfirmed_bytes: dict[int, int] = {}
         self._inodes: dict[tuple[int, int], int] = {}  # by inotify descriptor and watch descriptor
-        self._looked_s = 0.0
         self.inodes: set[int] = set()
         """The inode numbers of the watched files."""
         self.ended: set[int] = set()
@@ -154,18 +150,9 @@ class InotifyBacklog:
                     if inode not in self.ended and not (mask & REPLAYED and inode in (replayed or ())):
                         self.state.lose()
 
-    def look(self, now_s: float, *, is_served: bool) -> None:
-        """Discard events older than KEPT_S. Call this periodically.
-
-        With `is_served` nothing is discarded here, because the tree's file server discards exactly the delivered
-        events.
-        """
-        if is_served:
-            self._noted_bytes = dict.fromkeys(self._noted_bytes, 0)
-        elif now_s - self._looked_s >= KEPT_S:
-            self._looked_s = now_s
-            self.drop_noted()
-            self.note()
+    def forget_notes(self) -> None:
+        """In the shim: discard nothing later, since the tree's file server discards exactly the delivered events."""
+        self._noted_bytes = dict.fromkeys(self._noted_bytes, 0)
 
     def close(self) -> None:
         """Close the descriptors."""

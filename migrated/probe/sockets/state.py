@@ -30,6 +30,7 @@ CONNECT_IN_PROGRESS = Why.CONNECTING()
 ABOUT_TO_LISTEN = Why.ABOUT_TO_LISTEN()
 """Refusal reasons for transient states."""
 _NO_ADDRESS = ("", 0)
+_SIOCGSKNS = 0x894C
 
 
 UNIX = 256
@@ -81,6 +82,15 @@ def is_tcp_or_udp(sock: socket.socket) -> bool:
     """Whether family, type and protocol are all those of a TCP or UDP socket.  A raw socket can have their protocol."""
     is_known = (sock.type, sock.proto) in ((socket.SOCK_STREAM, TCP), (socket.SOCK_DGRAM, UDP))
     return is_known and sock.family in (socket.AF_INET, socket.AF_INET6)
+
+
+def is_of_other_namespace(sock: socket.socket, pid: int) -> bool:
+    """Whether the socket belongs to another network namespace than process `pid`.  Raises OSError."""
+    namespace = fcntl.ioctl(sock, _SIOCGSKNS)
+    try:
+        return not os.path.samestat(os.fstat(namespace), os.stat(f"/proc/{pid}/ns/net"))
+    finally:
+        os.close(namespace)
 
 
 def describe(sock: socket.socket) -> OpenSocket | None:
@@ -138,10 +148,9 @@ def idle_sockets(pid: int, links: dict[str, int]) -> dict[str, OpenSocket]:
             found = describe(sock)
             if found is None:
                 continue
-            # The kernel counts the SYN of a refused connection as unsent.
-            if found.state == REFUSED or not (
-                _has_queued(sock, termios.FIONREAD) or _has_queued(sock, termios.TIOCOUTQ)
-            ):
+            # The kernel counts the SYN of a refused connection as unsent, even after its error has been read.
+            has_failed = found.state == REFUSED or (found.state == CLOSED and not was_connected(sock))
+            if has_failed or not (_has_queued(sock, termios.FIONREAD) or _has_queued(sock, termios.TIOCOUTQ)):
                 quiet[link] = found
     return quiet
 

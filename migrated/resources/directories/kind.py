@@ -39,9 +39,6 @@ class HomeDirectories(HomeSide):
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
-        if not session.has_file_server:
-            yield None
-            return
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._early[session], loop = [], asyncio.get_running_loop()
         with ours:

@@ -16,7 +16,7 @@ from typing import Final
 from migrated.core import descriptor_uses as uses
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import HOOK_MARK, HOOK_PAGE_OFFSET, INT, decide, is_intercepted
-from migrated.core.syscall_table import LOCAL_OPTION, POLLS_OPTION, STATS_OPTION, entry_for
+from migrated.core.syscall_table import POLLS_OPTION, STATS_OPTION, entry_for
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.linux.procfs import fdinfo_field
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
@@ -78,7 +78,7 @@ class GuestDormant(GuestSide):
             return False
         if (recall := self._examine(call)) is not None:
             self.guest.recall(listener, call, *recall)
-        elif _is_intercepted_anyway(call, is_local=self.guest.spec.is_local_guest):
+        elif _is_intercepted_anyway(call):
             return False
         else:
             answer(listener, call, None)
@@ -133,11 +133,11 @@ def _count_of(tid: int, fd: int) -> int | None:
     return None
 
 
-def _is_intercepted_anyway(call: InterceptedCall, *, is_local: bool) -> bool:
+def _is_intercepted_anyway(call: InterceptedCall) -> bool:
     """Whether the other kinds expect this call.  The hooks translate the result of their own stat calls."""
     if call.number in STATS and (call.words[5], call.address % PAGE_BYTES) == (HOOK_MARK, HOOK_PAGE_OFFSET):
         return False
-    options = [STATS_OPTION, POLLS_OPTION, *[LOCAL_OPTION] * is_local]
+    options = [STATS_OPTION, POLLS_OPTION]
     return is_intercepted(decide(entry_for(call.number)[1], call.words, (), options))
 
 

@@ -7,7 +7,7 @@ directory, so this is not possible for every file.
 A file is copied if it is only mapped, is in /dev/shm, has the same former name as another deleted file, or is not
 readable and writable by the user where it was.  So is one that was deleted while away, on a file system without file
 handles.  The copy of a deleted library, or of a file that the user could not recreate, is kept in the host's memory,
-and the process gets the original back when it returns (originals.py).
+and the process gets the original back when it returns (originals.py), or a memfd if it has the file open for writing.
 """
 
 from __future__ import annotations

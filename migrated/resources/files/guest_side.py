@@ -1,4 +1,4 @@
-"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, fstatfs, epoll_ctl and execve."""
+"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, fstatfs and epoll_ctl."""
 
 from __future__ import annotations
 
@@ -9,11 +9,9 @@ from collections.abc import AsyncIterator, Awaitable, Iterable
 from functools import partial
 
 from migrated.core.recall import Cause
-from migrated.linux.cached_stat import stat_cached
-from migrated.linux.seccomp_notify import EPOLL_CTL, EXECVE, EXECVEAT, FSTATFS, InterceptedCall, answer
+from migrated.linux.seccomp_notify import EPOLL_CTL, FSTATFS, InterceptedCall, answer
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
-from migrated.relay.guest_end import GuestRelay
 from migrated.resources.files.epoll_emulation import epoll_error, watches_mounts
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
 from migrated.resources.files.memfd import read_memfds
@@ -27,8 +25,7 @@ from migrated.wire.messages import Message
 
 class GuestFiles(GuestSide):
     handles = (OffsetMoved, SyncAnswer)
-    relayed = ("file",)
-    syscalls = (FSTATFS, EPOLL_CTL, EXECVE, EXECVEAT)
+    syscalls = (FSTATFS, EPOLL_CTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -39,19 +36,12 @@ class GuestFiles(GuestSide):
         plan = arrival.prepare.section(FilePlan)
         self._file_systems.kinds, self._file_systems.facts = plan.file_systems, plan.mount_facts
         arrival.needs.tracked = plan.tracked
-        self._written = plan.written if guest.spec.is_local_guest else []
-
-    async def before_body(self, arrival: Arrival) -> None:
-        is_at_home = self.guest.spec.is_local_guest
-        for spec in arrival.prepare.relays:
-            if spec.kind == "file":
-                self.guest.relays.by_number[spec.relay] = GuestRelay.of_file(spec, is_at_home=is_at_home)
 
     def at_barrier(self, arrival: Arrival) -> None:
         plan = arrival.prepare.section(FilePlan)
         self._offsets.take(self.guest.body, plan.followed, is_from_home=plan.is_from_home)
         self.guest.cleanup.enter_context(self._exchange.serving(shares_offsets=bool(self._offsets)))
-        if plan.has_tmpfiles and self.guest.spec.root == "mfs":
+        if plan.has_tmpfiles:
             arrival.in_background(partial(asyncio.to_thread, _open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root"))
 
     def resume(self) -> None:
@@ -66,14 +56,8 @@ class GuestFiles(GuestSide):
         return self._offsets.apply(message, self.guest.link.post)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.number in (EXECVE, EXECVEAT):
-            if not any(map(_is_executable, self._written)):
-                return False
-            self.guest.recall(listener, call, Cause.PRECAUTION, "start a program that it may have written")
-        elif call.number == FSTATFS:
+        if call.number == FSTATFS:
             self._file_systems.take(listener, call)
-        elif self.guest.spec.is_local_guest:
-            return False
         elif watches_mounts(call):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "watch the mount table")
         elif (error := epoll_error(call, self._file_systems.kinds)) is not None:
@@ -100,13 +84,6 @@ class GuestFiles(GuestSide):
             memfds = read_memfds(departure.states, departure.room_bytes, departure.attachments, departure.unheld)
             departure.answer.add(MemoryFiles(memfds))
         yield
-
-
-def _is_executable(link: str) -> bool:
-    try:
-        return bool(stat_cached(link).st_mode & 0o111)
-    except OSError:
-        return False  # the deputy has closed it
 
 
 def _open_tmpfiles(root: str) -> None:

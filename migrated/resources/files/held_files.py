@@ -1,9 +1,8 @@
 """Reopens the files and directories of a returning tree that its deputies cannot open by their paths.
 
 Such a file is deleted, is closed to the user, has a path that is too long (probe/paths.py), or belongs to a process
-with a changed root directory.  The tree's file server still holds it, or the local guest itself, which proves the
-user's right to it.  It is reopened from there through the deputies' own mounts, which CRIU must be able to find at the
-next dump.
+with a changed root directory.  The tree's file server still holds it, which proves the user's right to it.  It is
+reopened from there through the deputies' own mounts, which CRIU must be able to find at the next dump.
 """
 
 from __future__ import annotations
@@ -11,35 +10,32 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import cached_property
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import mix_in_device
-from migrated.core.errors import ProcessGone
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.procfs import fdinfo_lines, fields_of, read_mount
-from migrated.mfs.server.open_fd_access import Use, served_files, uses_of
+from migrated.mfs.server.open_fd_access import Use, served_files
 from migrated.mfs.server.shared_descriptions import open_in_mount_of
 from migrated.probe.fds import open_flags
 from migrated.probe.other_holders import identity
-from migrated.probe.paths import LONG_PATH, read_own_links, read_path, substitute_name
+from migrated.probe.paths import LONG_PATH, read_path, substitute_name
 from migrated.resources.files.same_directory import open_same_directory
 
 _ACCESS = os.O_ACCMODE | os.O_PATH
 
 
 class HeldFiles:
-    """Those of one tree.  `server`: the PID of its file server.  `local_pids`: its processes, if it is a local guest.
+    """Those of one tree.  `server`: the PID of its file server.
 
     `others`: further files that the tree may have.  The methods return a new descriptor, or None if no such file is
     held, and raise OSError.
     """
 
-    def __init__(
-        self, user: Credentials, server: int | None, local_pids: Sequence[int] = (), others: Iterable[Use] = ()
-    ) -> None:
-        self._user, self._server, self._local_pids, self._others = user, server, local_pids, others
+    def __init__(self, user: Credentials, server: int | None, others: Iterable[Use] = ()) -> None:
+        self._user, self._server, self._others = user, server, others
 
     def open_file(self, name: str, inode: int, flags: int) -> int | None:
         """Open a regular file.  Its inode number counts in the file system of its directory, present or former."""
@@ -83,10 +79,8 @@ class HeldFiles:
 
     @cached_property
     def _by_inode(self) -> dict[tuple[int, int], list[Use]]:
-        """A local guest's own shim reports its access truthfully."""
         found = {} if self._server is None else served_files(self._server)
-        local = (use._replace(access=os.O_RDWR) for pid in self._local_pids for use in uses_of(pid))
-        for use in (*self._others, *local):
+        for use in self._others:
             found.setdefault(identity(use.link), []).append(use)
         return found
 
@@ -101,11 +95,6 @@ class HeldFiles:
                 if name.startswith(LONG_PATH) and os.path.isdir(path):  # a host may know it by another number
                     device, inode = identity(path)
                     found[substitute_name(mix_in_device(inode, device))].append(path)
-        for pid in self._local_pids:
-            with contextlib.suppress(OSError, ProcessGone):  # a zombie
-                links = ["cwd", *_links_in(pid, "fd"), *_links_in(pid, "map_files")]
-                for link, name in zip(links, read_own_links(pid, links), strict=True):
-                    found[name].append(f"/proc/{pid}/{link}")
         return found
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 
 from migrated.core.deleted_suffix import DELETED
@@ -44,7 +44,6 @@ class HomeFiles(HomeSide):
         self._written = WrittenFiles(home)
         self._busy = BusyFiles(home)
         self._session: Session | None = None
-        self._mapped_links: list[str] = []
         self._originals = Originals()
         self._recovered: ReturnedWriters | None = None
         self._names_before: FileNames = set()
@@ -75,11 +74,9 @@ class HomeFiles(HomeSide):
             for entry in process.descriptors:
                 if (entry.device, entry.inode) in shared:
                     self._busy.add_descriptor(process.facts.pid, entry)
-        self._mapped_links = []
         for key, one in mapped_files(process.facts.pid for process in self.home.tree.all_processes).items():
             if one.is_writable and not one.is_semaphore and not one.name.endswith(DELETED):
                 self._busy.add(key, one.link, one.name)
-                self._mapped_links.append(one.link)
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
@@ -106,25 +103,15 @@ class HomeFiles(HomeSide):
         if copied := ghost_inodes(images):
             self._originals.keep(self._uses(move.source), copied)
         move.images = self._kernel.with_aliases(images)
-        if not move.target.has_file_server:
-            move.images, shared_files = self._files.pass_to_local_guest(move.images)
-            move.images, kernel_files = self._kernel.pass_to_local_guest(move.images)
-            prepare.relays += [*shared_files, *kernel_files]
         if move.source is not None:
-            plan = self._plan(move.dumped)
-            plan.written = [] if move.target.has_file_server else [*self._written.links(), *self._mapped_links]
-            prepare.add(plan)
-        server = None if move.source is None else move.source.file_server_pid
-        with self._written.lending(self._holders(move.source) if server is None else [server]):
+            prepare.add(self._plan(move.dumped))
+        with self._written.lending(self.home.pids if move.source is None else [move.source.server]):
             yield
         check_names(self.home.pid, self._names(move.source) - self._names_before, images)
 
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._session = self._written.session = session
-        if not session.has_file_server:
-            for pid, entry in self._written.close_for_local_guest({file.key for file in self._files}):
-                self._busy.add_descriptor(pid, entry)
         self._files.offsets.report_again()
         session.link.updates = lambda: self._files.offsets.changes() if session is self._session else ()
         yield
@@ -147,9 +134,7 @@ class HomeFiles(HomeSide):
         return self._kernel.has_files
 
     def poll(self) -> None:
-        session = self.home.session
-        is_on_a_host = self.home.is_away and session is not None and session.has_file_server
-        if is_on_a_host and self._kernel.is_recall_due(now()):
+        if self.home.is_away and self._kernel.is_recall_due(now()):
             self.home.recall_needed.set()
 
     @contextlib.contextmanager
@@ -162,14 +147,9 @@ class HomeFiles(HomeSide):
             finally:
                 self._recovered = None
 
-    @contextlib.contextmanager
-    def returning(self, back: Return) -> Iterator[ReturnSide]:
-        local_shims = self.home.own_pids() - {os.getpid(), *self.home.pids} if back.source.is_local else ()
+    def returning(self, back: Return) -> contextlib.AbstractContextManager[ReturnSide]:
         side = ReturningFiles(self.home, back, self._files, self._kernel, self._originals, self._recovered)
-        with contextlib.closing(side):
-            yield side
-        for pid in local_shims if back.is_home else ():  # it has the shared files too
-            self._busy.outlast(pid)
+        return contextlib.closing(side)
 
     @contextlib.contextmanager
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:
@@ -188,10 +168,7 @@ class HomeFiles(HomeSide):
     def _with_paths_for_target(self, move: Move) -> Images:
         if move.source is None:
             return self._files.rewrite_paths_from_home(move.images)
-        if move.source.file_server_pid is not None:
-            self._files.reselect_deleted(move.source.file_server_pid, self.home.user)
-        else:
-            self._kernel.take_from_local_guest(self.home.local_pids())
+        self._files.reselect_deleted(move.source.server, self.home.user)
         return self._files.rewrite_paths(move.images)
 
     def _plan(self, dumped: Dumped | None) -> FilePlan:
@@ -208,18 +185,12 @@ class HomeFiles(HomeSide):
         )
 
     def _uses(self, source: Session | None) -> list[Use]:
-        if source is not None and source.file_server_pid is not None:
-            return [use for uses in served_files(source.file_server_pid).values() for use in uses]
-        return [use for pid in self._holders(source) for use in uses_of(pid)]
-
-    def _holders(self, source: Session | None) -> Sequence[int]:
-        """The processes of a tree that has no file server."""
-        return list(self.home.pids if source is None else self.home.local_pids())
+        if source is None:
+            return [use for pid in self.home.pids for use in uses_of(pid)]
+        return [use for uses in served_files(source.server).values() for use in uses]
 
     def _names(self, source: Session | None) -> FileNames:
         """The files that the tree has open or mapped, by the names that they have at home now."""
         if source is None:
             return names_held(one.facts.pid for one in self.home.tree.all_processes)
-        if source.file_server_pid is None:
-            return names_held(self.home.local_pids())
-        return names_served(source.file_server_pid)
+        return names_served(source.server)

@@ -21,7 +21,7 @@ from migrated.probe.paths import LONG_PATH, usable_path
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.held_files import HeldFiles
-from migrated.resources.files.memfd import PREFIX, NewMemfds
+from migrated.resources.files.memfd import NewMemfds, is_in_memory
 
 _PERMISSIONS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK, os.O_RDWR: os.R_OK | os.W_OK}
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY
@@ -107,7 +107,7 @@ class InjectedFiles:
 
     def _open(self, name: str, inode: int, flags: int, description: Hashable = None) -> int | None:
         """Open the regular file `name`, once per open file `description`."""
-        if name.startswith(PREFIX):
+        if is_in_memory(name):
             opening = partial(self._memfds.open, inode, flags, is_mapping=description is None)
         else:
             opening = partial(self._held.open_file, name, inode, flags)

@@ -14,12 +14,12 @@ from collections.abc import Iterable, Iterator
 
 from migrated.core.fuse_root import KERNEL_DIRECTORY
 from migrated.core.reasons.staying import Why
-from migrated.images.open_files import opened_files, regular_files, with_path
+from migrated.images.open_files import opened_files, with_path
 from migrated.linux.procfs import innermost_id
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.server.shared_descriptions import FILES_MAX, SharedDescriptions
 from migrated.probe.fdinfo import descriptor_locks
-from migrated.probe.fds import Descriptor, read_descriptors
+from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.tree import Survey
 from migrated.ptrace.fd_state import is_same_open_file
@@ -27,7 +27,6 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.resources.interface.check import Tables
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import Images
-from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.reason import Reason
 
 _ALIASES = f"/{KERNEL_DIRECTORY}/"
@@ -84,12 +83,6 @@ class KernelFiles:
         ignored = {self._fd_of(self._aliases[holder]) for holder in self._ignoring & self._aliases.keys()}
         self._ignored = _notified(ignored)
 
-    def take_from_local_guest(self, pids: Iterable[int]) -> None:
-        """Like `take`, for a frozen local guest, which may have opened more of them."""
-        known = len(self._fds)
-        self._take({pid: read_descriptors(pid) for pid in pids})
-        self._ignored |= _notified(self._fds[known:])
-
     def with_aliases(self, images: Images) -> Images:
         """The images, with the files that were last taken under their aliases."""
         aliases, self._aliases = self._aliases, {}
@@ -102,17 +95,6 @@ class KernelFiles:
     def for_server(self) -> list[int]:
         """In a file server that is still root: its own duplicates, in the order of the aliases."""
         return [file.fd for file in self._shared.for_server()]
-
-    def pass_to_local_guest(self, images: Images) -> tuple[Images, list[RelaySpec]]:
-        """For a local guest: adapt the result of `with_aliases`, and list the descriptors that it is to inherit."""
-        specs = []
-        for file in regular_files(images).values() if self._fds else ():
-            if is_alias(file.path):
-                fd = self._fd_at(file.path, file.position)
-                link = f"/proc/{os.getpid()}/fd/{fd}"
-                images = with_path(images, {file.description}, link)
-                specs.append(RelaySpec(LAST_NEW + fd, link[1:], "file", inward=False, outward=False))
-        return images, specs
 
     def to_inject(self, files: Iterable[OpenFile]) -> dict[int, int]:
         """For a restore in place: the body's descriptor of each alias -> the shim's descriptor to inject."""

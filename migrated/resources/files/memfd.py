@@ -1,4 +1,7 @@
-"""Reads the memfds of a returning tree on the host, and recreates them at home with their contents."""
+"""Reads the memfds of a returning tree on the host, and recreates them at home with their contents.
+
+A deleted file of which the tree has written a copy in its host's memory (deleted.py) comes home as a memfd too.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ import stat
 from collections.abc import Iterable, Mapping
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.images.ghost_files import is_written_copy
 from migrated.inplace.attachments import Attachments
 from migrated.inplace.sparse_file import data_in
 from migrated.probe.maps import SHARED_ANONYMOUS
@@ -16,6 +20,11 @@ from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.messages import MemfdState
 
 PREFIX = "/memfd:"
+
+
+def is_in_memory(link: str) -> bool:
+    """Whether the contents of the body's file with this link in /proc come home with the captured state."""
+    return link.startswith(PREFIX) or is_written_copy(link)
 
 
 def read_memfds(
@@ -28,13 +37,13 @@ def read_memfds(
 
     `states` is keyed by PID on this machine.  `in_flight`: descriptors of this process.
     """
-    links = {one.inode: (one.link, f"/proc/self/fd/{one.fd}") for one in in_flight if one.link.startswith(PREFIX)}
+    links = {one.inode: (one.link, f"/proc/self/fd/{one.fd}") for one in in_flight if is_in_memory(one.link)}
     for pid, state in states.items():
         for file in state.files:
-            if file.link.startswith(PREFIX):
+            if is_in_memory(file.link):
                 links[file.inode] = file.link, f"/proc/{pid}/fd/{file.fd}"
         for one in state.mappings:
-            if one.name.startswith(PREFIX) and one.name != SHARED_ANONYMOUS:
+            if is_in_memory(one.name) and one.name != SHARED_ANONYMOUS:
                 links.setdefault(one.inode, (one.name, f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}"))
     found: list[MemfdState] = []
     for inode, (name, link) in links.items():
@@ -47,7 +56,9 @@ def read_memfds(
                     most_bytes -= len(part[1])
                     if most_bytes < 0:
                         return found
-                plain = name.removeprefix(PREFIX).removesuffix(DELETED)
+                plain = (os.path.basename(name) if is_written_copy(name) else name.removeprefix(PREFIX)).removesuffix(
+                    DELETED
+                )
                 seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
                 number = 0 if attachments is None else attachments.add(plain, memory)
                 owner = status.st_uid, status.st_gid

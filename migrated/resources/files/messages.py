@@ -59,8 +59,7 @@ class FilePlan(Section):
 
     `tracked`: the root's descriptors whose final offset home needs.  `followed`: inode and offset of the descriptors
     that shared_offsets.py synchronizes.  `file_systems`: the types of home's file systems, by mount point.
-    `mount_facts`: the id and the flags that statvfs(3) reports for the local ones.  `written`: for a local guest, the
-    links in /proc of the files that the deputies may keep open for writing.
+    `mount_facts`: the id and the flags that statvfs(3) reports for the local ones.
     """
 
     carriers = (Prepare,)
@@ -69,7 +68,6 @@ class FilePlan(Section):
     has_tmpfiles: bool = False
     file_systems: dict[str, str] = {}
     mount_facts: dict[str, tuple[int, int]] = {}
-    written: list[str] = []
     is_from_home: bool = False
     """Whether the tree had home's own open files until its dump."""
 

@@ -59,7 +59,7 @@ class ReturningFiles(ReturnSide):
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         memfds = NewMemfds(self.back.captured.section(MemoryFiles).own_memory, self.back.attachments)
-        held = HeldFiles(self.home.user, self._server, self.home.local_pids(), self._originals.uses)
+        held = HeldFiles(self.home.user, self._server, self._originals.uses)
         self._injected = InjectedFiles(self.home.user, held, memfds)
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)

@@ -1,8 +1,7 @@
 """Tracks, across moves, the open files that a tree shares with other processes at home.
 
 While away, the tree uses them through its file server (see migrated.mfs.server.shared_descriptions).  At home it gets
-the open files themselves.  In a restore in place they stay in the deputy or are injected; a local guest inherits them
-through CRIU.
+the open files themselves.  In a restore in place they stay in the deputy or are injected.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from collections.abc import Iterable
 from migrated.core.deleted_suffix import DELETED
 from migrated.deputy.file_locks import read_file_locks
 from migrated.images.ghost_files import without_ghost
-from migrated.images.open_files import DumpedFile, merge_descriptions, opened_files, regular_files, with_path
+from migrated.images.open_files import DumpedFile, merge_descriptions, regular_files, with_path
 from migrated.linux.credentials import Credentials
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.inode import Key
@@ -25,12 +24,11 @@ from migrated.mfs.server.undo.other_users import with_ancestors
 from migrated.probe.fds import Descriptor, external_file
 from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.tree import Survey
-from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, is_same_open_file
+from migrated.ptrace.fd_state import is_same_open_file
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.files.deleted import files_kept_at_home
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.files.shared_offsets import HomeOffsets
-from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
@@ -48,7 +46,6 @@ class SharedFiles(SharedDescriptions):
     def __init__(self, pid: int) -> None:
         super().__init__()
         self._pid = pid
-        self._handed: list[int] = []
         self._taken = 0
         self._deleted_away: dict[Key, str] = {}
         self.offsets = HomeOffsets()
@@ -125,7 +122,6 @@ class SharedFiles(SharedDescriptions):
         """Close all descriptors that the shim holds for these files."""
         super().close()
         self.offsets.close()
-        self._close_handed()
 
     def rewrite_paths_from_home(self, images: Images) -> Images:
         """Like `rewrite_paths`, for a tree that leaves home.  Also records the dumped offsets of shared logs."""
@@ -160,27 +156,6 @@ class SharedFiles(SharedDescriptions):
             images = with_path(images, descriptions, _path(file))
         return images
 
-    def pass_to_local_guest(self, images: Images) -> tuple[Images, list[RelaySpec]]:
-        """For a local guest: adapt the result of `rewrite_paths`, and list the descriptors that it is to inherit."""
-        self._close_handed()
-        opened = _by_path(images)
-        with_descriptor = {entry.description for entries in opened_files(images).values() for entry in entries}
-        for file in self:
-            for entry in opened[_path(file)]:
-                if file.is_log_with(entry.flags) and entry.position == file.next_offset:
-                    self._handed.append(os.dup(file.fd))
-                elif file.is_nameless():
-                    # The images do not say whether a file that is only mapped is written to.
-                    flags = entry.flags & ~PATH_ONLY_FLAGS if entry.description in with_descriptor else os.O_RDWR
-                    self._handed.append(os.open(_link(file.fd), flags))
-                    if entry.position:
-                        os.lseek(self._handed[-1], entry.position, os.SEEK_SET)
-                else:
-                    continue
-                images = with_path(images, {entry.description}, _link(self._handed[-1]))
-        specs = [RelaySpec(LAST_NEW + fd, _link(fd)[1:], "file", inward=False, outward=False) for fd in self._handed]
-        return images, specs
-
     def logs_to_inject(self, files: Iterable[OpenFile]) -> dict[int, int]:
         """For a restore in place: the body's descriptor of each shared log -> the shim's descriptor to inject."""
         ours = {(_path(file), file.key[1]): file for file in self}
@@ -197,19 +172,8 @@ class SharedFiles(SharedDescriptions):
         return next((file for file in self if file.key == key and file.is_log_with(entry.flags)), None)
 
     def _continues_log(self, file: SharedDescription, theirs: OpenFile) -> bool:
-        """Whether the body's descriptor is still at the position where it continues the shared log.
-
-        A local guest holds the shared open file itself, so its offset may have advanced since it was handed over.
-        """
-        if file.next_offset is None or not file.is_log_with(theirs.flags):
-            return False
-        is_handed = any(is_same_open_file((os.getpid(), fd), (os.getpid(), file.fd)) for fd in self._handed)
-        last = os.lseek(file.fd, 0, os.SEEK_CUR) if is_handed else file.next_offset
-        return file.next_offset <= theirs.offset <= last
-
-    def _close_handed(self) -> None:
-        while self._handed:
-            os.close(self._handed.pop())
+        """Whether the body's descriptor is still at the position where it continues the shared log."""
+        return file.is_log_with(theirs.flags) and theirs.offset == file.next_offset
 
     def _refusal(self, what: str) -> MosixError:
         return MosixError("unmovable", f"Process #{self._pid} is unmovable: it has {what} in common with others.", 255)

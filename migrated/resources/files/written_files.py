@@ -13,7 +13,7 @@ import contextlib
 import os
 import socket
 from collections import defaultdict
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from migrated.core.file_locks import POSIX
 from migrated.core.reasons.losing import WhyLost
@@ -23,9 +23,7 @@ from migrated.linux.credentials import acting_as
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.closed_files import CLOSED, FileRequest, answer_request, next_request
 from migrated.mfs.protocol.inode import Key
-from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.resources.interface.home import Home, Session
-from omprotocol.errors import MosixError
 
 
 class WrittenFiles:
@@ -75,24 +73,6 @@ class WrittenFiles:
             yield
         finally:
             self._lendable = OpenWriters(())
-
-    def close_for_local_guest(self, shared: Container[Key]) -> list[tuple[int, Descriptor]]:
-        """Close the files at once, since no file server will report its closes.  Returns the unshared ones that stay.
-
-        A deputy keeps a file that it has locked, or that the user could not open again.
-        """
-        present = []
-        for pid in self._home.deputies:
-            with contextlib.suppress(OSError, MosixError):  # it has been killed
-                locked = {lock.fd for lock in read_file_locks(pid)}
-                for entry in read_descriptors(pid):
-                    if (key := (entry.device, entry.inode)) in self._holders and key not in shared:
-                        present.append((key, pid, entry, entry.fd in locked or not self._can_reopen(entry.target)))
-        kept = {key for key, _, _, is_kept in present if is_kept}
-        for key in {key for key, *_ in present} - kept:
-            for fd in self._close(key):
-                os.close(fd)
-        return [(pid, entry) for key, pid, entry, _ in present if key in kept]
 
     def close_late(self) -> None:
         """A move is over.  If the host is lost, the files stay open: closing them would void the recovery point."""

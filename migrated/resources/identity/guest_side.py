@@ -31,17 +31,14 @@ class GuestIdentity(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._translates = self.guest.spec.root == "mfs"
         self._identities = Identities()
         self._emulator: StatEmulator | None = None
         """None while the callers are CRIU's."""
-        self._hooks_programs = False
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
         arrival.needs.adjusting = True
-        arrival.needs.intercepts_stats = self._translates
-        if self._translates:
-            arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
+        arrival.needs.intercepts_stats = True
+        arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 
     def _pair(self, home: HomeNumbers) -> None:
         jail = self.guest.jail
@@ -49,38 +46,31 @@ class GuestIdentity(GuestSide):
         self._identities = pair_with_home(home, jail)
 
     async def before_body(self, arrival: Arrival) -> None:
-        if self._translates and arrival.is_confined:
+        if arrival.is_confined:
             raise ValueError("it has a seccomp filter of its own, so its system calls cannot be intercepted")
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
-        if self._translates:
-            self._emulator = StatEmulator(self._root, partial(translate_by_table, self._identities))
-            self.emulators.append(self._emulator)
-        self._hooks_programs = self._translates or self._is_local
+        self._emulator = StatEmulator(self._root, partial(translate_by_table, self._identities))
+        self.emulators.append(self._emulator)
         for pid, (main, *_) in held.items():
             try:
                 mappings = read_layout(pid)
-                if not update_table(main, self._identities, mappings) and self._translates and main.is_64_bit:
+                if not update_table(main, self._identities, mappings) and main.is_64_bit:
                     install_hooks(main, self._identities, mappings)
-                if self._translates:
-                    cover_new_program(pid)
+                cover_new_program(pid)
             except (OSError, ProcessGone) as error:
                 _log.info("identity.not_hooked", extra={"host_pid": pid, "why": str(error)})
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
-        elif call.number == SET_TID_ADDRESS and self._hooks_programs:
-            self._programs.take(listener, call, self._identities, is_local=self._is_local)
-        elif call.number == Call.RT_SIGACTION and self._hooks_programs:
+        elif call.number == SET_TID_ADDRESS and self._emulator is not None:
+            self._programs.take(listener, call, self._identities)
+        elif call.number == Call.RT_SIGACTION and self._emulator is not None:
             take_sigaction(self.guest, listener, call)
         else:
             answer(listener, call, None)
         return True
-
-    @property
-    def _is_local(self) -> bool:
-        return self.guest.spec.is_local_guest
 
     @property
     def _root(self) -> str:

@@ -32,14 +32,14 @@ SET_TID_ADDRESS: Final = 218
 class NewPrograms(PendingSyscalls):
     """Answers set_tid_address(2) for one guest."""
 
-    def take(self, listener: int, call: InterceptedCall, identities: Identities, *, is_local: bool) -> None:
+    def take(self, listener: int, call: InterceptedCall, identities: Identities) -> None:
         """Start a task that lets the call run and hooks its caller."""
-        hook = partial(hook_new_program, call=call, identities=identities, is_local=is_local)
+        hook = partial(hook_new_program, call=call, identities=identities)
         self._begin(listener, lambda copy: asyncio.to_thread(hook, copy), "new program")
 
 
-def hook_new_program(listener: int, call: InterceptedCall, identities: Identities, *, is_local: bool = False) -> None:
-    """Let a call of set_tid_address(2) run, and hook its caller.  A local guest needs nothing else.  Blocks."""
+def hook_new_program(listener: int, call: InterceptedCall, identities: Identities) -> None:
+    """Let a call of set_tid_address(2) run, and hook its caller.  Blocks."""
     traced: list[Tracee] = []
     try:
         try:
@@ -53,12 +53,11 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
             mappings = read_layout(call.tid)
             if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
                 forbidden = forbidden_code(mappings, identities.no_exec)
-                if forbidden or (not is_local and gains_privileges(call.tid)):
+                if forbidden or gains_privileges(call.tid):
                     start_again_at_home(tracee, mappings, forbidden)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
-            if not is_local:
-                cover_new_program(call.tid)
+            cover_new_program(call.tid)
     except (OSError, ProcessGone) as error:
         _log.debug("identity.not_hooked", extra={"host_pid": call.tid, "why": str(error)})
     finally:

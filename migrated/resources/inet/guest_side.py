@@ -18,7 +18,6 @@ from migrated.probe.sockets.state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
-from migrated.resources.inet.home_interfaces import IOCTL, SOCKET, answer_for_home
 from migrated.resources.inet.inherited import SharedConnections, is_shared_socket
 from migrated.resources.inet.messages import (
     ConnectionEnds,
@@ -32,16 +31,14 @@ from migrated.resources.inet.messages import (
     UnreadDatagrams,
 )
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
-from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.wire.messages import BodyEnded, Message
-from omprotocol.reason import Reason
 from omprotocol.rhythm import BEAT_S
 
 
 class GuestInet(GuestSide):
     handles: ClassVar[tuple[type[Message], ...]] = (Frame, PortReply, SocketInputReady)
-    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, SOCKET, IOCTL, EPOLL_CTL)
+    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, EPOLL_CTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -86,9 +83,6 @@ class GuestInet(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number == EPOLL_CTL:
             return self._holds_watch(listener, call)
-        if call.number in (SOCKET, IOCTL):
-            is_at_home = self.guest.spec.home == self.guest.spec.node
-            return is_at_home and answer_for_home(listener, call, self.guest.jail.init_pid)
         take = self._ports.take if call.number == BIND else self._ports.take_listen
         return take(listener, call, self.guest.jail.pids())
 
@@ -106,21 +100,14 @@ class GuestInet(GuestSide):
         self._network.report_ports_before_output()  # the next message may say that the body has closed a port
         return ()
 
-    def _uncarried(self, pids: Iterable[int]) -> list[Reason]:
-        """Why a local guest's sockets cannot move.  On a host, setting such an option causes a recall."""
-        return uncarried_reasons(pids) if self.guest.spec.is_local_guest else []
-
     async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
-        network, found = self._network, []
+        network = self._network
         self._shared.report_closed(pids)
         if for_dump:
             await network.drain()
             if network.has_unowned_self_connection:
                 return [Obstacle(Why.UNREAD_SELF_CONNECTION(), Severity.TRANSIENT)]  # home cannot reopen it
-            found += [Obstacle(why, Severity.LASTING) for why in self._uncarried(pids)]
-        if network.is_unsettled(pids):
-            found.append(Obstacle(Why.CONNECTIONS_UNSETTLED(), Severity.UNSETTLED))
-        return found
+        return [Obstacle(Why.CONNECTIONS_UNSETTLED(), Severity.UNSETTLED)] if network.is_unsettled(pids) else []
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
@@ -156,12 +143,9 @@ class GuestInet(GuestSide):
             for link, number in links.items():
                 with copy_socket(pid, number) as sock:
                     options.options[link] = read_options(sock)
-        if self._uncarried(departure.pids):
-            idle.sockets.clear()  # it then remains a local guest
-        else:
-            ends = self._network.connection_ends(departure.pids, [link for link, _ in calls])
-            if departure.reserve([*(end.unread for end in ends.values()), *(call.data for _, call in calls)]):
-                departure.answer.add(ConnectionEnds(ends, calls))
+        ends = self._network.connection_ends(departure.pids, [link for link, _ in calls])
+        if departure.reserve([*(end.unread for end in ends.values()), *(call.data for _, call in calls)]):
+            departure.answer.add(ConnectionEnds(ends, calls))
         for one in self._network.connecting():  # last: such a socket has been connecting all along
             if (link := f"socket:[{one.inode}]") in idle.sockets:
                 idle.sockets[link] = replace(idle.sockets[link], remote=one.remote)

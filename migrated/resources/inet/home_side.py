@@ -111,10 +111,9 @@ class HomeInet(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        replaces_listeners = back.is_last_way and self._accepting.is_over
-        side = ReturningInet(self.home, back, self._network, replaces_listeners=replaces_listeners)
+        side = ReturningInet(self.home, back, self._network, replaces_listeners=self._accepting.is_over)
         with contextlib.closing(side):
-            if (unaccepted := side.reasons()) and (self.home.is_recalled or back.is_last_way):
+            if unaccepted := side.reasons():
                 self._accepting.note_failure()
                 self._network.hold_clients(_NEXT_ATTEMPT_S)
             back.reasons += unaccepted

@@ -9,17 +9,17 @@ from __future__ import annotations
 import socket
 from typing import Final
 
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.status import read_profile
 from migrated.resources.inet.guest_side import GuestInet
-from migrated.resources.inet.home_interfaces import SOCKET
 
 _SOCKET_TYPE: Final = 0xF
 
 
 class PlacedInet(GuestInet):
     handles = ()
-    syscalls = (SOCKET,)
+    syscalls = numbers_of("socket")
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         family, kind, protocol = call.integer(0), call.integer(1) & _SOCKET_TYPE, call.integer(2)

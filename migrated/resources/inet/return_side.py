@@ -1,20 +1,21 @@
 """TCP and UDP in a return in place: the process gets the real sockets that home has held for it.
 
-A connection or a listener for which that would lose data or clients is replaced, if the tree has no other way home.
+A connection or a listener for which that would lose data or clients is replaced.
 A connect that its peer has not answered yet is begun again, from the same port.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 from collections.abc import Collection, Sequence
 
-from migrated.core.ip_packets import UDP
+from migrated.core.ip_packets import TCP, UDP
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.socket_options import Option, read_options, set_options
-from migrated.probe.sockets.state import CONNECTING, REFUSED
+from migrated.probe.sockets.state import CLOSED, CONNECTING, REFUSED, OpenSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.addresses import UnacceptedConnection
@@ -46,10 +47,8 @@ class ReturningInet(ReturnSide):
             if end.peer is PeerPlace.UNACCEPTED
         ]
         self._unaccepted = section.own_calls or empty[:1]
-        """They rule out a local guest."""
         self._listeners = NewListeners(network.unaccepted if replaces_listeners else [], network, home.user)
-        replaceable = ends if back.is_last_way or self._unaccepted else {}
-        self._new = NewConnections(replaceable, network, home.user, self._listeners.namespace_for)
+        self._new = NewConnections(ends, network, home.user, self._listeners.namespace_for)
         self._replaced: list[tuple[socket.socket, OpenFile]] = []
 
     def reasons(self) -> list[Reason]:
@@ -79,12 +78,19 @@ class ReturningInet(ReturnSide):
             sock = self._listeners.socket_for(file.link, idle, self._options.get(file.link, []))
             self._replaced.append((sock, file))
         elif idle is None or not (sock := self._network.opened_away(idle)) or not self._can_take_options(sock, file):
-            if (sock := self._new.socket_for(file.link)) is None:
+            if (sock := self._new.socket_for(file.link) or self._bound_like(idle, file)) is None:
                 return None
             self._replaced.append((sock, file))
         else:
             self._opened_away.append((sock, file))
         return sock.fileno()
+
+    def _bound_like(self, idle: OpenSocket | None, file: OpenFile) -> socket.socket | None:
+        """A new socket for one of TCP that is only bound; None for any other, or if its port is taken."""
+        if idle is not None and (idle.protocol, idle.state) == (TCP, CLOSED) and not idle.remote[1]:
+            with contextlib.suppress(OSError):
+                return self._new.bound_at_home(file.link, idle, self._options.get(file.link, []))
+        return None
 
     def _can_take_options(self, sock: socket.socket, file: OpenFile) -> bool:
         """Whether `sock` can get the options of the body's `file`: IPV6_V6ONLY is fixed once a socket has a port.

@@ -15,7 +15,6 @@ from migrated.mfs.server.inotify_backlog import InotifyBacklog, ReplayState
 from migrated.probe.inotify_marks import INOTIFY_LINK, inotify_descriptors
 from migrated.probe.status import descendants
 from migrated.ptrace.fd_state import detail_of, is_same_open_file
-from migrated.resources.inotify.guest_side import WATCHES_AS_LOCAL_GUEST
 from migrated.resources.inotify.overflow import queue_overflow
 from migrated.resources.interface.errors import CannotMove, Stays
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
@@ -51,14 +50,11 @@ class HomeInotify(HomeSide):
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
-        if session.has_file_server:
-            self._states[session] = ReplayState()
+        self._states[session] = ReplayState()
         yield FileServerPart(partial(self._for_server, session))
         self._states.pop(session, None)
 
     def _for_server(self, session: Session) -> FileServerArguments:
-        if self.home.local_pids():  # a local guest leaves only without inotify instances
-            return {}
         backlog = InotifyBacklog.take([self.home.pid, *descendants(self.home.pid)], skipped=self.home.tree.dormant)
         backlog.state = self._states[session]
         return {"old_events": backlog}
@@ -68,7 +64,7 @@ class HomeInotify(HomeSide):
         yield
         if (state := self._states.get(move.source)) is not None:
             state.is_stopped = True
-            if (state.needs_recall or state.has_only_copy) and not move.target.is_local:
+            if state.needs_recall or state.has_only_copy:
                 raise Stays(Why.UNREAD_INOTIFY())
 
     def resume(self) -> None:
@@ -81,9 +77,8 @@ class HomeInotify(HomeSide):
     def poll(self) -> None:
         if not self.home.is_away:
             return
-        session = self.home.session
-        self.backlog.look(now(), is_served=session is None or session.has_file_server)
-        state = self._states.get(session)
+        self.backlog.forget_notes()
+        state = self._states.get(self.home.session)
         if state is None or not state.needs_recall:
             return
         if not self._recalled_s or now() >= self._recalled_s[-1] + _RECALL_PAUSE_S:
@@ -96,13 +91,11 @@ class HomeInotify(HomeSide):
         state = self._states.get(back.source)
         if state is not None:
             state.is_stopped = True
-        elif any(file.link == INOTIFY_LINK for body in back.states for file in body.files):
-            back.reasons.append(WATCHES_AS_LOCAL_GUEST)
         return contextlib.nullcontext(_Returning(self.home, back, self.backlog, state))
 
 
 class _Returning(ReturnSide):
-    """The process gets the deputies' instances back.  `state` is None for a local guest, which has its own."""
+    """The process gets the deputies' instances back.  `state` is None for a recovery point."""
 
     def __init__(self, home: Home, back: Return, backlog: InotifyBacklog, state: ReplayState | None) -> None:
         super().__init__(home, back)

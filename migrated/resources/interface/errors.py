@@ -26,7 +26,7 @@ class Stays(MosixError):
 
 
 class NotInPlace(MosixError):
-    """The body cannot be restored into its deputy.  It keeps running, and may still come home as a local guest."""
+    """The body cannot be restored into its deputy.  It keeps running on its host."""
 
     def __init__(self, pid: int, reasons: list[Reason]) -> None:
         text = f"Process #{pid} cannot come home in place: {listed(reasons)}. It goes on where it is."

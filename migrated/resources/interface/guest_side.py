@@ -151,8 +151,6 @@ class Departure:
     """For data of any size.  None for a recovery point, and if home does not take them."""
     held: Mapping[int, Sequence[Tracee]] = field(default_factory=dict)
     """For a return in place: the prepared threads, by PID on this machine."""
-    takes_precautions: bool = False
-    """No call that is a precaution has been let run."""
     is_recalled: bool = False
     """A thread waits for this return, so a kind may accept the tree's own connections in order to read them."""
     unheld: list[OpenFile] = field(default_factory=list)

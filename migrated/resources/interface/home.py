@@ -36,19 +36,22 @@ class ReleaseFiles(Protocol):
 class Session:
     """Home's connection with one guest shim.
 
-    `is_local`: the guest shim runs on the home node.  A local guest uses home's files directly, and has no file server.
     `shared_locks`: for a placed job, the locks that the file server holds for all jobs.
     `mapped`: for a moved job, where its file server reads the result of the search for mappings.
     """
 
     node: int
     link: MessageLink
-    is_local: bool
-    has_file_server: bool
     file_server_pid: int | None = field(default=None, init=False)
     shared_locks: SharedLockPage | None = field(default=None, init=False)
     mapped: PausingSearch | None = field(default=None, init=False)
     release_files: ReleaseFiles = field(default_factory=lambda: lambda wait=True: None, init=False)
+
+    @property
+    def server(self) -> int:
+        """The PID of the file server of an open session."""
+        assert self.file_server_pid is not None
+        return self.file_server_pid
 
 
 class JobControl(Protocol):
@@ -184,14 +187,11 @@ class Home(Protocol):
     def recalls(self) -> asyncio.Queue[tuple[MessageLink, RecallWanted, float]]:
         """Requests for a recall that is retried, each with the link of the session that it concerns, and the time."""
 
-    def local_pids(self) -> list[int]:
-        """The processes of a local guest, by their PIDs on this machine."""
-
     def has_running_group(self, group: int) -> bool:
         """Whether the root, or a descendant that is not stopped, is in this process group at home."""
 
     def own_pids(self) -> set[int]:
-        """The processes that, with their descendants, act for the tree at home: its deputies and shims."""
+        """The processes that, with their descendants, act for the tree at home: its deputies and its shim."""
 
     def mark_effect(self) -> None:
         """Record that the body has had an effect at home.  Call it before a change not requested over the link."""

@@ -30,7 +30,7 @@ class HomeDump:
 
 @dataclass
 class Move:
-    """One move to the host `target`: out if `source` is None, otherwise on from that host, or home behind the deputy.
+    """One move to the host `target`: out if `source` is None, otherwise on from that host.
 
     `dump` is set if CRIU dumps the originals at home.  `dumped` is the answer of `source`, once it has arrived.
     `images` are those of either dump, during `restoring`.

@@ -35,8 +35,6 @@ class Return:
     reasons: list[Reason] = field(default_factory=list)
     is_home: bool = False
     needs_shim: bool = False
-    is_last_way: bool = False
-    """The tree cannot become a local guest instead, or that would be of no use."""
     notices: list[str] = field(default_factory=list)
     """What the user must be told if the return succeeds."""
     sides: Sequence[ReturnSide] = ()

@@ -12,13 +12,13 @@ from collections import defaultdict
 
 from migrated.core.file_locks import FLOCK_QUERY, NONE, OFD_GETLK, READ, WRITE, from_kernel, to_kernel
 from migrated.linux.syscalls import copy_descriptor
-from migrated.resources.interface.guest_side import Departure, Guest
+from migrated.resources.interface.guest_side import Departure
 from migrated.resources.locks.messages import IN_FLIGHT, WithoutFlock
 
 
-def add_unlocked(guest: Guest, departure: Departure) -> None:
+def add_unlocked(departure: Departure) -> None:
     """Add to the answer what the file server says of each file that is open twice, mapped too, or only in flight."""
-    if departure.states is None or guest.spec.is_local_guest:
+    if departure.states is None:
         return
     files = [(pid, file) for pid, opened in departure.files.items() for file in opened if file.kind == "file"]
     descriptions: dict[int, set[tuple[int, int]]] = defaultdict(set)

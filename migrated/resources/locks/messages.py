@@ -4,19 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from migrated.core.file_locks import FileLock
 from migrated.wire.messages import Captured, Prepare, Section
 
 IN_FLIGHT: Final = 0
 """Stands for the PID of an open file that is only in flight.  Its number is `OpenFile.fd`."""
-
-
-class LocksAtHome(Section):
-    """`record_locks`: each lock, and the descriptor of the home shim, PID `lock_holder`, that holds it."""
-
-    carriers = (Prepare,)
-    lock_holder: int = 0
-    record_locks: list[tuple[FileLock, int]] = []
 
 
 class InheritedInodes(Section):

@@ -89,7 +89,7 @@ class PlacedLocks(GuestSide):
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         departure.answer.add(Lockers(list(self._lockers), list(self._lockers.values())))
-        add_unlocked(self.guest, departure)
+        add_unlocked(departure)
         yield
 
 

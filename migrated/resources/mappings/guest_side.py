@@ -23,7 +23,7 @@ class GuestMappings(GuestSide):
         self._is_restored = True  # CRIU has the filter too
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if self._is_restored and not self.guest.spec.is_local_guest and shared_file(call).startswith(SSSD_CACHES):
+        if self._is_restored and shared_file(call).startswith(SSSD_CACHES):
             answer(listener, call, errno.ENODEV)
             return True
         return False

@@ -111,9 +111,9 @@ class HomeMappings(HomeSide):
 
     def _watch_mapped(self, move: Move) -> None:
         """The tree is frozen.  If it has had home's own pages until now, note from here on who opens its files."""
-        if move.target.has_file_server and (move.source is None or not move.source.has_file_server):
+        if move.source is None:
             self._departing = move.target
-            mapped = mapped_files(self.home.pids if move.source is None else self.home.local_pids())
+            mapped = mapped_files(self.home.pids)
             if any(is_below_mfs(os.getpid(), device) for device in {device for device, _ in mapped}):
                 raise CannotMove(self.home.pid, [BELOW_MFS])
             for file, one in mapped.items():
@@ -145,13 +145,8 @@ class HomeMappings(HomeSide):
             return
         self._departing, self._session = None, move.target
         self._stop_search()
-        self._served = None
-        if move.target.file_server_pid is not None:
-            self._served = ServerFiles(move.target.file_server_pid)
-            search = self._search_writers(move.target.file_server_pid, move.target.mapped)
-            self._search = asyncio.create_task(search, name="writers")
-        if not move.target.has_file_server:
-            self.close()
+        self._served = ServerFiles(move.target.server)
+        self._search = asyncio.create_task(self._search_writers(move.target.server, move.target.mapped), name="writers")
 
     def resume(self) -> None:
         self._ask_for_recall()

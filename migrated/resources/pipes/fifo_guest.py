@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from migrated.jail.interface import TreeJail
-from migrated.linux.queues import unread_bytes
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.idle_watch import IdleWatch
@@ -105,14 +104,13 @@ class GuestFifos(PendingSyscalls):
         self._found: list[int] | None = None
         """The relays that were created for the move in progress; None outside a move."""
         self._post: Post | None = None
-        self._is_at_home = False
 
     async def run(self, jail: TreeJail, post: Post, idle: IdleWatch, *, are_opens_intercepted: bool = False) -> None:
         """Poll for processes that wait at a FIFO and report them to home, until cancelled.
 
         `are_opens_intercepted`: the tree gets no FIFO open unnoticed, so only full scans look at its descriptors.
         """
-        self._post, self._is_at_home = post, jail.spec.is_local_guest
+        self._post = post
         activity, loop = Activity(), asyncio.get_running_loop()
         every_s = _INTERCEPTED_POLL_S if are_opens_intercepted else BEAT_S
         await asyncio.sleep(every_s if are_opens_intercepted else 0)  # most placed jobs have ended by then
@@ -141,7 +139,7 @@ class GuestFifos(PendingSyscalls):
 
     async def _answer(self, listener: int, call: InterceptedCall, tree_pids: list[int]) -> None:
         try:
-            if self._post is not None and not self._is_at_home:
+            if self._post is not None:
                 opening = await asyncio.to_thread(_unread_fifo, call, tree_pids)
                 if opening is not None:
                     await self._ask_for_reader(_Waiting(random.randrange(FIRST_NEW, LAST_NEW), opening), self._post)
@@ -168,17 +166,6 @@ class GuestFifos(PendingSyscalls):
             self._ready.add(relay)
             self._is_ready.set()
 
-    def has_unread_at_home(self, tree_pids: Iterable[int]) -> bool:
-        """Whether a local guest reads one of home's FIFOs directly, and that holds data.  Raises OSError.
-
-        A dump would copy the data and leave it there, so that it could be read twice.
-        """
-        held = held_fifos(tree_pids) if self._is_at_home else {}
-        return any(
-            fifo.is_read and not fifo.is_written and self._relay_of(inode) is None and _ask(fifo, unread_bytes)
-            for inode, fifo in held.items()
-        )
-
     def stop(self, tree_pids: Iterable[int]) -> None:
         """The body is frozen for a move: stop changing relays until `resume`.
 
@@ -192,7 +179,7 @@ class GuestFifos(PendingSyscalls):
         for relay in self._relays.values():
             relay.report_size(self._post)
         for inode, fifo in held.items():
-            is_homes = (fifo.is_below_root or self._is_at_home) and self._relay_of(inode) is None
+            is_homes = fifo.is_below_root and self._relay_of(inode) is None
             if not is_homes or (fifo.is_read and (fifo.is_written or _is_at_end(fifo))):
                 continue
             if (inode, "") in self._waiting:
@@ -233,13 +220,10 @@ class GuestFifos(PendingSyscalls):
     def _waits(
         self, pids: list[int], held: dict[int, HeldFifo], carried: set[int], relayed: set[int], known: set[_Wait]
     ) -> dict[_Wait, FifoOpening | None]:
-        """Return the current waits, with None for waits in `known`.  Blocks.
-
-        A local guest opens home's FIFOs directly, so its open(2) calls are ignored.
-        """
-        found = {} if self._is_at_home else fifo_openings(pids, known)
+        """Return the current waits, with None for waits in `known`.  Blocks."""
+        found = fifo_openings(pids, known)
         for inode, fifo in held.items():
-            is_homes = inode in relayed or fifo.is_below_root or self._is_at_home
+            is_homes = inode in relayed or fifo.is_below_root
             if is_homes and fifo.is_read and inode not in carried and not fifo.flags & os.O_DIRECT:
                 with contextlib.suppress(OSError):  # closed just now
                     found[inode, ""] = None if (inode, "") in known else opening_of(fifo, inode)

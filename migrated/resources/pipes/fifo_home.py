@@ -30,7 +30,6 @@ from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import is_written_to
 from migrated.relay.reopen import reopen_nonblocking, resize
 from migrated.resources.pipes.fifo_open_waiters import held_fifos
-from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoReady, FifoWaitEnded, FifoWanted
 from migrated.wire.messages import Message
 
@@ -63,34 +62,31 @@ class _End:
 
 
 class HomeFifos:
-    """The FIFOs of one process tree while it is away.  `substitutes`: the FIFOs that it uses as a local guest."""
+    """The FIFOs of one process tree while it is away."""
 
     def __init__(
         self,
         relays: HomeRelays,
         user: Credentials,
-        substitutes: FifoSubstitutes,
         deputies: Callable[[], Mapping[int, Deputy]],
     ) -> None:
         self._relays = relays
         self._user = user
-        self._substitutes = substitutes
         self._deputies = deputies
         self._post: Post | None = None
-        self._is_at_home = False
         self._pids: list[int] = []
+        """The processes of the tree, once it has come home."""
         self._waiting: dict[int, _End] = {}
         self._lingering: list[tuple[_End, float]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
 
-    def attach(self, post: Post, *, is_at_home: bool) -> None:
+    def attach(self, post: Post) -> None:
         """Send to a new host through `post`, and end the current waits: that host will repeat the requests."""
         self._post = post
-        self._give_up_waits(is_at_home=is_at_home)
+        self._give_up_waits()
 
-    def _give_up_waits(self, *, is_at_home: bool) -> None:
-        self._is_at_home = is_at_home
+    def _give_up_waits(self) -> None:
         for number in list(self._waiting):
             self._give_up(number)
 
@@ -112,7 +108,7 @@ class HomeFifos:
             case FifoWanted(relay=number) if number in self._waiting or len(self._waiting) < WAITING_MAX:
                 self._wait(message)
             case FifoFound(end=wanted):
-                if (end := self._open(wanted, wanted.path)) is not None:
+                if (end := self._open(wanted)) is not None:
                     self._relays.relays.append(_relay(wanted.relay, end))
             case FifoOpened(relay=number) if number in self._waiting:
                 self._begin(number, self._end_wait(number))
@@ -131,7 +127,7 @@ class HomeFifos:
         self._pids = pids
         for relay in filter(_is_read_fifo, self._relays.relays):
             self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY))
-        self._give_up_waits(is_at_home=True)
+        self._give_up_waits()
         self._relays = HomeRelays()
         self._poll()
 
@@ -185,23 +181,20 @@ class HomeFifos:
         if (relay := self._read_relay(wanted.relay)) is not None:
             # A new description reports no hang-up for writers that closed before it was opened.
             return _End(reopen_nonblocking(relay.fd, os.O_RDONLY), relay.descriptor.inode, wanted.flags)
-        if not self._is_at_home:
-            return self._open(wanted, wanted.path)
-        path = self._substitutes.real_name(wanted.path)
-        return self._open(wanted, path) if path is not None else None
+        return self._open(wanted)
 
-    def _open(self, wanted: FifoWanted, path: str) -> _End | None:
+    def _open(self, wanted: FifoWanted) -> _End | None:
         """Open the FIFO as the user.  None if it is missing, not accessible, or has no reader but the shim."""
         is_read = wanted.flags & os.O_ACCMODE != os.O_WRONLY
         if not is_read and wanted.inode in self._readers(lingering=True):
             return None
         try:
             with acting_as(self._user):
-                fd = os.open(path, (os.O_RDONLY if is_read else os.O_WRONLY) | os.O_NONBLOCK | os.O_NOCTTY)
+                fd = os.open(wanted.path, (os.O_RDONLY if is_read else os.O_WRONLY) | os.O_NONBLOCK | os.O_NOCTTY)
         except OSError:
             return None
         status = os.fstat(fd)
-        if not stat.S_ISFIFO(status.st_mode) or (path == wanted.path and status.st_ino != wanted.inode):
+        if not stat.S_ISFIFO(status.st_mode) or status.st_ino != wanted.inode:
             os.close(fd)
             return None
         earlier = next((end for end, _ in self._lingering if end.inode == status.st_ino), None)
@@ -276,7 +269,7 @@ class HomeFifos:
                 os.close(end.fd)
                 continue
             self._lingering.append((end, now_s + _LINGER_S if end.is_still_relayed else until_s))
-            if self._is_at_home and unread_bytes(end.fd):
+            if self._pids and unread_bytes(end.fd):
                 # The writer did not block, as the shim was a reader, and may be gone: wake any blocked open(2).
                 os.close(reopen_nonblocking(end.fd, os.O_WRONLY))
         self._timer = self._loop.call_later(_POLL_S, self._poll) if self._lingering else None

@@ -1,7 +1,7 @@
 """For a restore in place: opens the ends of home's FIFOs that the body has and its deputies lack.
 
 What the tree has written into a FIFO on the host, and not read, is written into home's.  A FIFO that no longer has a
-name is replaced by an anonymous pipe, if the tree has no other way home.
+name is replaced by an anonymous pipe.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.relay.reopen import put_in_front, reopen_nonblocking, resize
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import Return
-from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import RecreatedPipes
 from migrated.resources.pipes.messages import InternalPipes
 
@@ -25,10 +24,8 @@ from migrated.resources.pipes.messages import InternalPipes
 class FifoEnds:
     """The FIFO descriptors to inject.  Close it once the tree has them."""
 
-    def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
+    def __init__(self, home: Home, back: Return) -> None:
         self._user = home.user
-        self._substitutes = substitutes
-        self._back = back
         self._internal = back.captured.section(InternalPipes)
         self._relays = {back.captured.links.get(one.number): one for one in home.relays.of("fifo")}
         self._held = contextlib.ExitStack()
@@ -72,29 +69,28 @@ class FifoEnds:
 
     def _opened(self, file: OpenFile) -> int | None:
         """Open a FIFO that has no relay.  Raises FileNotFoundError if it has lost its name."""
-        pipe, real_name = self._internal.fifos.get(file.inode), self._substitutes.real_name(file.link)
+        pipe = self._internal.fifos.get(file.inode)
         is_unknown = pipe is None and file.link in self._internal.filled_pipes
         if is_unknown or not file.link.startswith("/") or file.flags & (os.O_DIRECT | os.O_ASYNC):
             return None
         try:
             with acting_as(self._user):
-                found = os.open(real_name or file.link, os.O_PATH | os.O_CLOEXEC)
+                found = os.open(file.link, os.O_PATH | os.O_CLOEXEC)
                 self._held.callback(os.close, found)
                 status = os.fstat(found)
-                if not stat.S_ISFIFO(status.st_mode) or (real_name is None and status.st_ino != file.inode):
+                if not stat.S_ISFIFO(status.st_mode) or status.st_ino != file.inode:
                     raise FileNotFoundError
                 end = reopen_nonblocking(found, _access(file))
         except (PermissionError, NotADirectoryError):
             return None
-        is_homes_own = self._back.source.is_local and real_name is None
-        if pipe is not None and not is_homes_own:
+        if pipe is not None:
             resize(end, pipe.size_bytes)
             if pipe.parts or _access(file) == os.O_RDONLY:  # poll(2) reports a hang-up only after a writer
                 self._contents[file.inode] = end, b"".join(pipe.parts)
         return end
 
     def _anonymous_end(self, file: OpenFile) -> int | None:
-        if not self._back.is_last_way or (pipe := self._internal.fifos.get(file.inode)) is None:
+        if (pipe := self._internal.fifos.get(file.inode)) is None:
             return None
         if file.inode not in self._anonymous:
             made = RecreatedPipes([pipe], self._user)

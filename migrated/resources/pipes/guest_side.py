@@ -11,7 +11,6 @@ import fcntl
 import os
 from collections.abc import AsyncIterator, Collection, Mapping
 
-from migrated.core.reasons.staying import Why
 from migrated.linux.seccomp_notify import OPEN, OPENAT, InterceptedCall
 from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink
@@ -19,7 +18,7 @@ from migrated.relay.guest_end import GuestRelay
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
 from migrated.relay.reopen import read_back
-from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.pipes.fifo_guest import FifoSink, FifoSource, GuestFifos
 from migrated.resources.pipes.internal import filled_pipes, read_fifos, read_pipes
 from migrated.resources.pipes.messages import FifoReady, InternalPipes, PacketPipes
@@ -60,10 +59,6 @@ class GuestPipes(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         self._fifos.take(listener, call, self.guest.jail.pids())
         return True
-
-    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
-        is_unread = for_dump and self._fifos.has_unread_at_home(pids)
-        return [Obstacle(Why.UNREAD_FIFO(), Severity.TRANSIENT)] if is_unread else []
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:

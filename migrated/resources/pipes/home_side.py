@@ -20,7 +20,6 @@ from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.pipes.fifo_home import HomeFifos
-from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import copied_fifos, discard_contents, filled_pipes, read_pipes
 from migrated.resources.pipes.messages import (
     FifoFound,
@@ -40,7 +39,6 @@ class HomePipes(HomeSide):
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._substitutes = FifoSubstitutes(home.work_dir / "images")
         self._packet_pipes = PacketPipes()
         self._copied_fifos: list[tuple[int, int, int]] = []
         self._fifos: HomeFifos | None = None
@@ -68,9 +66,6 @@ class HomePipes(HomeSide):
     def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
         if move.source is None:
             self._copied_fifos = copied_fifos(self.home.tree, move.images)
-        else:
-            images = self._substitutes.reveal(move.images)
-            move.images = images if move.target.has_file_server else self._substitutes.conceal(images)
         yield
 
     @contextlib.contextmanager
@@ -81,8 +76,8 @@ class HomePipes(HomeSide):
                 relay.attach_sink(PacketSink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
             if relay.inward:
                 relay.source = relay.pipe_source(post, home.relays.call_home)
-        self._fifos = self._fifos or HomeFifos(home.relays, home.user, self._substitutes, lambda: home.deputies)
-        self._fifos.attach(post, is_at_home=not session.has_file_server)
+        self._fifos = self._fifos or HomeFifos(home.relays, home.user, lambda: home.deputies)
+        self._fifos.attach(post)
         yield
         if move is not None:
             self._discard_copied()
@@ -106,8 +101,7 @@ class HomePipes(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        with contextlib.closing(ReturningPipes(self.home, back, self._substitutes)) as self._return:
-            back.reasons += self._return.reasons()
+        with contextlib.closing(ReturningPipes(self.home, back)) as self._return:
             yield self._return
 
     def _release(self) -> None:

@@ -6,7 +6,6 @@ import logging
 import os
 from collections.abc import Collection, Sequence
 
-from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
@@ -16,11 +15,9 @@ from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.pipes.fifo_return import FifoEnds
-from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.resources.pipes.unread_input import Feed
-from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
 
@@ -29,16 +26,15 @@ class ReturningPipes(ReturnSide):
     """The pipes of one restore in place.
 
     Once the process is home, the caller must run the `feeds`, which supply the pipes that had unread input.
-    Unread input of a pipe that others may read is handled only if the tree has no other way home.  It is put back,
-    unless a waiting writer would overtake it.
+    Unread input of a pipe that others may read is put back, unless a waiting writer would overtake it.
     """
 
-    def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
+    def __init__(self, home: Home, back: Return) -> None:
         super().__init__(home, back)
         self._internal = back.captured.section(InternalPipes)
         self._kept: set[str] = set()
         self._recreated: RecreatedPipes | None = None
-        self._fifos = FifoEnds(home, back, substitutes)
+        self._fifos = FifoEnds(home, back)
         self.feeds: list[Feed] = []
         self._fed: list[tuple[HomeRelay, bytes]] = []
         self._put_back: list[tuple[HomeRelay, bytes]] = []
@@ -49,19 +45,11 @@ class ReturningPipes(ReturnSide):
                 (self._fed if self._needs_feed(relay) else self._put_back).append((relay, unread))
 
     def _needs_feed(self, relay: HomeRelay) -> bool:
-        if _is_exclusive(relay):
-            return True
-        modes = self._modes(relay)
-        is_allowed = (modes == {os.O_RDONLY} and not relay.numbers) or (bool(modes) and self.back.is_last_way)
-        return is_allowed and relay.may_have_waiting_writer
+        return _is_exclusive(relay) or (bool(self._modes(relay)) and relay.may_have_waiting_writer)
 
     def _modes(self, relay: HomeRelay) -> set[int]:
         link = self.back.captured.links.get(relay.number)
         return {file.flags & os.O_ACCMODE for state in self.back.states for file in state.files if file.link == link}
-
-    def reasons(self) -> list[Reason]:
-        """Why the unread input rules out this restore."""
-        return [WhyNotBack.SHARED_INPUT_UNREAD()] if self._put_back and not self.back.is_last_way else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         self._prepare({process.state.pid: process.present for process in tree})

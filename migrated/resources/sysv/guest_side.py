@@ -8,10 +8,8 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from migrated.core.x86 import Call
 from migrated.inplace.attachments import Attachments
-from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.probe.sysv_ipc import in_our_namespace, namespace_of, objects, would_lose_objects
+from migrated.probe.sysv_ipc import has_objects, namespace_of, objects
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.sysv import control
@@ -20,22 +18,13 @@ from migrated.resources.sysv.sem_undo import read_undo, restore_undo, undo_of
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S = scaled(10.0)
-_SEMTIMEDOP = 220
 
 
 class GuestSystemV(GuestSide):
-    syscalls = (Call.SEMOP, _SEMTIMEDOP)
-
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._may_have_undo = bool(arrival.prepare.section(SemaphoreUndo).undo)
-        if self._may_have_undo:
+        if arrival.prepare.section(SemaphoreUndo).undo:
             arrival.needs.adjusting = True
-
-    def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        """Only notes the call.  A local guest uses home's semaphores, whose SEM_UNDO values cannot be read."""
-        self._may_have_undo = True
-        return False
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         for pid, changes in arrival.prepare.section(SemaphoreUndo).undo.items():
@@ -45,11 +34,10 @@ class GuestSystemV(GuestSide):
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         jail = self.guest.jail
-        if departure.attachments is not None and not in_our_namespace(departure.pids[0]):
+        if departure.attachments is not None:
             _describe(departure, departure.attachments)
         elif departure.states is not None:
-            may_have_undo = self._may_have_undo and not departure.takes_precautions  # else the call is still held
-            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids, may_have_undo=may_have_undo)))
+            departure.answer.add(ObjectsInUse(has_objects(departure.pids[0])))
         elif sets := objects("sem", self.guest.body):
             found = read_undo(departure.pids, jail, sets)
             jail.freeze(_FREEZE_TIMEOUT_S)

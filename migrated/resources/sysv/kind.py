@@ -21,7 +21,7 @@ class SystemVCheck(Check):
         semaphores, queues = own_semaphores(facts), own_queues(facts)
         reasons = [*shared_memory_reasons(self.pids), *semaphores.reasons, *queues.reasons]
         doubts = semaphores.doubts + queues.doubts
-        # As a local guest, a tree with objects of its own would not see home's.
+        # A tree that takes objects along might leave behind others that it uses with them.
         if doubts and (semaphores.all or queues.all or attached_segments(self.pids)):
             reasons += doubts
         return reasons

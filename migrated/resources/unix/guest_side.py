@@ -13,20 +13,14 @@ from migrated.core.x86 import Call
 from migrated.images.external_unix import SocketSettings, socket_settings
 from migrated.linux.credentials import Credentials
 from migrated.linux.seccomp_notify import BIND, SENDMMSG, SENDMSG, InterceptedCall
-from migrated.probe.fds import read_descriptors, socket_links
+from migrated.probe.fds import socket_links
 from migrated.probe.maps import read_status
-from migrated.probe.other_holders import held_elsewhere
-from migrated.probe.sockets.fds_in_flight import sockets_with_descriptors
 from migrated.probe.sockets.sent_descriptors import sent_descriptors
-from migrated.probe.sockets.state import copy_socket
 from migrated.probe.status import foreign_tracer
-from migrated.relay.descriptor_channel import SHARES_PASSED_FILE, DescriptorChannel
 from migrated.relay.guest_end import GuestRelay
-from migrated.relay.messages import DescriptorsFollow
 from migrated.relay.pending_syscalls import socket_of_call
-from migrated.relay.socket_ends import SocketSink, SocketSource, attach_descriptors
+from migrated.relay.socket_ends import SocketSink, SocketSource
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.unix.connect_guest import GuestConnects, forget_closed_clients
 from migrated.resources.unix.details import apply_details, read_details
@@ -34,14 +28,12 @@ from migrated.resources.unix.in_flight import PassingQueue, can_return_in_flight
 from migrated.resources.unix.internal import read_sockets
 from migrated.resources.unix.listen_guest import GuestListeners
 from migrated.resources.unix.messages import (
-    ChannelOffered,
     ConnectReply,
     IncomingUnixConnection,
     InternalSockets,
     PeerReply,
     SocketDetails,
 )
-from migrated.resources.unix.passed_files import PassedFiles
 from migrated.resources.unix.peer_emulation import GETSOCKOPT, PeerEmulation
 from migrated.resources.unix.unreachable_names import UnreachableNames
 from migrated.wire.messages import Captured, Message
@@ -54,10 +46,10 @@ _CLOSED_POLL_S = 10 * BEAT_S
 class _Namespace:
     """The shim's sockets in the jail's network namespace, created once that exists.  Raises OSError."""
 
-    def __init__(self, guest: Guest, channel: DescriptorChannel | None) -> None:
+    def __init__(self, guest: Guest) -> None:
         self._relays, self._post = guest.relays.by_number, guest.post_output
         self._tree_pids = guest.jail.pids
-        self.sockets = JailSockets(guest.jail.init_pid, channel)
+        self.sockets = JailSockets(guest.jail.init_pid)
         self.names = UnreachableNames(Path(guest.jail.spec.work_dir).with_name("names"))
         self.connects = GuestConnects(guest, self.sockets, self.names)
         self.listeners = GuestListeners(self.sockets, self.names, self._relays, self._post)
@@ -97,7 +89,7 @@ class _Namespace:
         inode = os.fstat(sock.fileno()).st_ino
         if any(relay.identity == f"socket:[{inode}]" for relay in self._relays.values()):
             return True
-        if (own := self.sockets.known().get(inode)) is None:  # a local guest has received it from home
+        if (own := self.sockets.known().get(inode)) is None:  # it is not of the jail's network namespace
             return True
         return bool(own.peer) and all(f"socket:[{own.peer}]" not in socket_links(pid) for pid in self._tree_pids())
 
@@ -108,16 +100,13 @@ class _Namespace:
 
 
 class GuestUnix(GuestSide):
-    handles = (ConnectReply, IncomingUnixConnection, DescriptorsFollow, PeerReply)
+    handles = (ConnectReply, IncomingUnixConnection, PeerReply)
     relayed = ("unix",)
     syscalls = (Call.CONNECT, BIND, SENDMSG, SENDMMSG, GETSOCKOPT)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._made: _Namespace | None = None
-        self._channel: DescriptorChannel | None = None
-        self._passed: PassedFiles | None = None
-        self._has_tried_in_place = False
         self._is_complete = False
         """Until then, the calls are those by which CRIU restores the body's sockets."""
         self._locked_inodes = arrival.locked_inodes
@@ -125,11 +114,6 @@ class GuestUnix(GuestSide):
         self._copies = guest.cleanup.enter_context(contextlib.ExitStack())
         self._peers = PeerEmulation(guest.link.post)
         self.emulators.append(self._peers)
-        offer = arrival.prepare.section(ChannelOffered).descriptor_channel
-        if offer is not None and self.guest.spec.is_local_guest:
-            self._channel = DescriptorChannel(copy_socket(*offer))
-            guest.cleanup.callback(self._channel.close)
-            self._channel.send([])
 
     @property
     def _namespace(self) -> _Namespace:
@@ -137,7 +121,7 @@ class GuestUnix(GuestSide):
         return self._made
 
     async def before_body(self, arrival: Arrival) -> None:
-        self._made = _Namespace(self.guest, self._channel)
+        self._made = _Namespace(self.guest)
         self.guest.cleanup.callback(self._made.close)
         self.emulators.append(self._made.connects)
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "unix"]
@@ -149,8 +133,6 @@ class GuestUnix(GuestSide):
         self._is_complete = True
         details = arrival.prepare.section(SocketDetails).socket_details
         self._peers.known = apply_details(details, arrival.host_pids, self._namespace.names)
-        if self._channel is not None:
-            self._passed = PassedFiles(list(arrival.host_pids.values()))
 
     def resume(self) -> None:
         self._copies.close()
@@ -174,14 +156,9 @@ class GuestUnix(GuestSide):
         return self._made.listeners.take_closed() if self._made is not None else ()
 
     def handle(self, message: Message) -> None:
-        relays = self.guest.relays.by_number
         match message:
             case ConnectReply():
                 self._namespace.connects.replied(message)
-            case DescriptorsFollow(relay=number) if self._channel is not None:
-                fds = attach_descriptors(self._channel, relays[number].sink if number in relays else None)
-                if self._passed is not None:
-                    self._passed.received(fds)
             case PeerReply():
                 self._peers.replied(message)
             case IncomingUnixConnection():
@@ -223,60 +200,32 @@ class GuestUnix(GuestSide):
         """Hold the call for a recall if it passes descriptors to where they cannot go from here."""
         messages = call.words[2] & 0xFFFF_FFFF if call.number == SENDMMSG else None
         fds = sent_descriptors(call.tid, call.words[1], messages)
-        if not fds or (found := socket_of_call(call, pids := self.guest.jail.pids())) is None:
+        if not fds or (found := socket_of_call(call, self.guest.jail.pids())) is None:
             return False
         with found[1] as sock:
             if sock.family != socket.AF_UNIX or self._is_parasite(call):
                 return False
             if not self._namespace.leads_outside(sock):
                 return self._holds_internal_send(listener, call, fds)
-        if self._passed is not None:
-            if not self._has_tried_in_place and self._has_relay_end(call.tid, fds):
-                # The receiver would get a substitute, which works only as long as this shim serves it.
-                self._has_tried_in_place = True
-                self.guest.recall(listener, call, Cause.RELAYED_DESCRIPTOR)
-                return True
-            self._passed.sent(call.tid, fds, pids)
-            return False
         self.guest.recall(listener, call, Cause.DESCRIPTOR)
         return True
 
     def _holds_internal_send(self, listener: int, call: InterceptedCall, fds: list[int]) -> bool:
-        has_file_server = not self.guest.spec.is_local_guest
         pipes = {relay.identity for relay in self.guest.relays if relay.spec.kind == "pipe"}
         locked = self._locked_inodes
-        if all(can_return_in_flight(call.tid, fd, pipes, locked, has_file_server=has_file_server) for fd in fds):
+        if all(can_return_in_flight(call.tid, fd, pipes, locked) for fd in fds):
             return False
         self.guest.recall(listener, call, Cause.PRECAUTION, "pass a descriptor that could not return in flight")
         return True
 
-    def _has_relay_end(self, tid: int, fds: list[int]) -> bool:
-        ends = {relay.identity for relay in self.guest.relays if relay.spec.kind != "file"}
-        return any(entry.fd in fds and entry.key in ends for entry in read_descriptors(tid))
-
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
-        if self._passed is not None and (
-            self._has_unread_descriptors(departure.pids) or self._passed.is_any_shared(departure.pids)
-        ):
-            raise Stays(SHARES_PASSED_FILE)
         yield
         if departure.states is not None:
             self._read_descriptors_in_flight(departure)
 
     def _read_descriptors_in_flight(self, departure: Departure) -> None:
         self._passing = read_passing_queues(departure, {one.identity for one in self.guest.relays}, self._copies)
-        links = {file.link for file in departure.unheld if file.kind in ("pipe", "socket")}
-        if self._passed is not None and links and held_elsewhere({*departure.pids, os.getpid()}, links):
-            raise Stays(SHARES_PASSED_FILE)
-
-    def _has_unread_descriptors(self, pids: list[int]) -> bool:
-        """Whether a relay has passed descriptors that the stopped tree has not received."""
-        if any(isinstance(relay.sink, SocketSink) and relay.sink.has_descriptors for relay in self.guest.relays):
-            return True
-        relayed = {relay.identity for relay in self.guest.relays}
-        links = (os.readlink(f"/proc/{pid}/fd/{fd}") for pid in pids for fd in sockets_with_descriptors(pid))
-        return not relayed.isdisjoint(links)
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:

@@ -8,7 +8,6 @@ import socket
 from functools import partial
 
 from migrated.core.name_services import NSCD_SOCKET
-from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Closed
@@ -28,11 +27,9 @@ class HomeSockets:
     def __init__(self, table: HomeRelays, sender: tuple[int, int, int]) -> None:
         self._table = table
         self._sender = sender
-        self._channel: DescriptorChannel | None = None
 
-    def attach(self, channel: DescriptorChannel | None = None) -> None:
-        """Create the source and sink of each socket.  Input stays paused.  `channel`: that of a local guest."""
-        self._channel = channel
+    def attach(self) -> None:
+        """Create the source and sink of each socket.  Input stays paused."""
         for relay in self._table.of("unix"):
             self._attach_socket(relay)
 
@@ -77,7 +74,6 @@ class HomeSockets:
             _is_never,
             paused=True,
             call_home=None if _leads_to_nscd(relay) else self._table.call_home,
-            channel=self._channel,
         )
 
     def _accepted(self, listener: int, client: socket.socket) -> None:

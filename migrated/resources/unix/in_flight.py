@@ -27,12 +27,11 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fd_kinds import kind_of, reported_kind
 from migrated.probe.fds import COUNTER, SIGNALS, open_flags
 from migrated.probe.paths import read_own_links
-from migrated.probe.sockets.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.sockets.state import copy_socket, polled
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, details_of, is_same_open_file
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.descriptor_channel import RIGHTS_BYTES, close_all, descriptors_in
+from migrated.relay.ancillary import RIGHTS_BYTES, close_all, descriptors_in
 from migrated.resources.interface.guest_side import Departure
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return
@@ -71,9 +70,7 @@ def read_passing_queues(
     return queues
 
 
-def can_return_in_flight(
-    tid: int, fd: int, relayed_pipes: Container[str], locked_inodes: Container[int], *, has_file_server: bool
-) -> bool:
+def can_return_in_flight(tid: int, fd: int, relayed_pipes: Container[str], locked_inodes: Container[int]) -> bool:
     """Whether home could restore this descriptor of a thread, should it be open only in flight.  Does not block.
 
     A relayed pipe, or a lock from before the move, is restored from a deputy that has it.  The last of those may exit.
@@ -87,7 +84,7 @@ def can_return_in_flight(
         return True  # it is not open, so the call fails
     kind = kind_of(link, status)
     if kind in ("file", "deleted"):
-        return link.startswith("/memfd:") or (has_file_server and status.st_dev == root.st_dev)
+        return link.startswith("/memfd:") or status.st_dev == root.st_dev
     return kind in ("pipe", "socket", "null") or link in _WITH_PLAIN_STATE
 
 
@@ -126,11 +123,6 @@ def recreate(file: OpenFile, back: Return, tree: Sequence[ProcessReturn], home: 
     with contextlib.suppress(OSError), acting_as(home.user):
         if file.kind == "device" or (file.kind == "file" and os.lstat(file.link).st_ino == file.inode):
             return _open_like(file, file.link)
-    for pid in home.local_pids() if file.kind == "file" else ():  # sent before it became a local guest
-        for sock in sockets_with_descriptors(pid):
-            with peeked(pid, sock) as links:
-                for link in (one for one in links if os.stat(one).st_ino == file.inode):
-                    return _open_like(file, link)
     return None
 
 

@@ -1,7 +1,7 @@
 """Internal unix sockets in a restore in place: they are recreated at home with their unread data.
 
 Reading their state changes nothing, because the tree may have to stay on its host.  A socket that cannot be recreated
-is left out, and the tree then returns as a local guest.  Sources: unix(7), unix_stream_read_generic, unix_release_sock.
+is left out, and the tree then stays on its host.  Sources: unix(7), unix_stream_read_generic, unix_release_sock.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from migrated.probe.sockets.peek import peek_queue
 from migrated.probe.sockets.state import copy_socket
 from migrated.probe.sockets.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.descriptor_channel import rights
+from migrated.relay.ancillary import rights
 from migrated.relay.home_end import socket_of
 from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.details import connection_name

@@ -92,16 +92,6 @@ class SocketDetails(Section):
     socket_details: list[SocketDetail] = []
 
 
-class ChannelOffered(Section):
-    """For a local guest: the home shim's PID, and its descriptor for the guest shim's end of a DescriptorChannel.
-
-    A guest shim that takes it sends an empty list of descriptors first.
-    """
-
-    carriers = (Prepare,)
-    descriptor_channel: tuple[int, int] | None = None
-
-
 class InternalSocket(msgspec.Struct):
     """One end of an internal socket: its unread data and its settings.
 

@@ -44,11 +44,7 @@ class ReturningUnix(ReturnSide):
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
         unread = {link: back.captured.unread.get(one.number, b"") + one.front for link, one in self._relays.items()}
-        self._unread = {
-            link: data
-            for link, data in unread.items()
-            if data and can_join(self._relays[link], is_last_way=back.is_last_way)
-        }
+        self._unread = {link: data for link, data in unread.items() if data and can_join(self._relays[link])}
         """By link: the unread data of each socket that is replaced."""
         replaced = {self._relays[link].number for link in self._unread}
         self._others = [relay for relay in home.relays.relays if relay.number not in replaced]

@@ -31,9 +31,9 @@ _BACKLOG_TRIES = 6000
 SHIM_END = "the shim's end"
 
 
-def can_join(relay: HomeRelay, *, is_last_way: bool) -> bool:
+def can_join(relay: HomeRelay) -> bool:
     """Whether the shim is to read this socket on behalf of a process at home."""
-    return relay.is_socket and relay.fd >= 0 and (is_last_way or not relay.is_shared)
+    return relay.is_socket and relay.fd >= 0
 
 
 def replace_socket(relay: HomeRelay, link: str, unread: bytes, options: list[Option], names: Path) -> RecreatedSockets:

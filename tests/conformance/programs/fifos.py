@@ -6,7 +6,7 @@ import select
 import subprocess
 from pathlib import Path
 
-from steps import bar_restore_in_place, calm, during, equal, eventually, main, row, step, turns, with_peer
+from steps import calm, during, equal, eventually, main, row, step, turns, with_peer
 
 
 def start(command: str) -> None:
@@ -114,13 +114,12 @@ def opened_again() -> None:
             os.close(fd)
 
 
-@row("FIFOs that it opens as a local guest lead to the same peers from the next place")
-def opened_behind() -> None:
+@row("FIFOs that it opens after a return lead to the same peers from the next place")
+def opened_at_home() -> None:
     os.mkfifo("out"), os.mkfifo("back")
     ends = child = None
     for turn in turns():
         child = child or subprocess.Popen(["cat"], stdin=subprocess.PIPE)
-        bar_restore_in_place()
         if turn == 2:
             start("cat < out > back")
             ends = os.open("out", os.O_WRONLY), os.open("back", os.O_RDONLY)

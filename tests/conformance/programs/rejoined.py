@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from steps import bar_restore_in_place, calm, equal, eventually, main, row, say_failure, turns
+from steps import calm, equal, eventually, main, row, say_failure, turns
 
 Check = Callable[[], None]
 CHILDS_NODE = os.environ.get("CONFORMANCE_CHILDS_NODE", "3")
@@ -42,11 +42,8 @@ def serve(begin: Callable[[], Check], orders: int, answer: int) -> None:
     try:
         os.read(orders, 1)
         check = begin()
-        obstacle = bar_restore_in_place()
         os.write(answer, b"1")
         os.read(orders, 1)
-        for fd in obstacle:
-            os.close(fd)
         os.write(answer, b"2")
         os.read(orders, 1)
         check()
@@ -92,8 +89,8 @@ def from_away() -> None:
     with_child_away(pipeline, CHILDS_NODE)
 
 
-@row("the same when it is a local guest at home")
-def from_behind() -> None:
+@row("the same when it has come home before")
+def from_home() -> None:
     # Shared memory of unrelated processes at home must not matter.  The segment disappears with the node.
     subprocess.run(["ipcmk", "-M", "4096"], stdout=subprocess.DEVNULL, check=True)
     with_child_away(pipeline, CHILDS_NODE, "home")

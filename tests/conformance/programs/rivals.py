@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from steps import bar_restore_in_place, equal, main, row, turns, with_peer
+from steps import equal, main, row, turns, with_peer
 
 ROUNDS = 400
 
@@ -94,17 +94,18 @@ def one_offset_while_moving() -> None:
     equal((written.count(b"a"), written.count(b"h")), (os.read(told, 1)[0], sum(sizes)), "the bytes of each")
 
 
-def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> None:
-    """Parent and children write to `log` in turn.  `stays_behind`: the process comes home as a local guest."""
+def take_turns(
+    log: int,
+    read: Callable[[], bytes],
+) -> None:
+    """Parent and children write to `log` in turn."""
     away, home = socket.socketpair()
     Path("line").write_text("copied\n")
 
     def mover() -> None:
         children = []
         for _ in turns():
-            if stays_behind:
-                bar_restore_in_place()
-                children.append(subprocess.Popen("cat", stdin=subprocess.PIPE))
+            children.append(subprocess.Popen("cat", stdin=subprocess.PIPE))
             away.sendall(b"w")
             away.recv(1)
             subprocess.run("cat line; echo child", shell=True, stdout=log, check=True)
@@ -126,20 +127,20 @@ def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> No
 
 @row("the same for children forked away, and for what they copy there", "forks")
 def children_by_one_offset() -> None:
-    take_turns(os.open("log", os.O_WRONLY | os.O_CREAT, 0o644), Path("log").read_bytes, stays_behind=True)
+    take_turns(os.open("log", os.O_WRONLY | os.O_CREAT, 0o644), Path("log").read_bytes)
 
 
 @row("its errors go to a file without a name, which its parent reads", "forks")
 def nameless_output() -> None:
     os.dup2(os.open(".", os.O_TMPFILE | os.O_RDWR), 2)
-    take_turns(2, lambda: os.pread(2, 4096, 0), stays_behind=False)
+    take_turns(2, lambda: os.pread(2, 4096, 0))
 
 
 @row("it appends to a deleted file that its parent reads, as jobs of GNU parallel and `make -O` do", "forks")
 def deleted_output() -> None:
     log, reader = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND), os.open("log", os.O_RDONLY)
     os.unlink("log")
-    take_turns(log, lambda: os.read(reader, 4096), stays_behind=True)
+    take_turns(log, lambda: os.read(reader, 4096))
 
 
 @row("deleted files that have nothing but their name in common with one of its parent's, as in MPI jobs", "forks")

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from steps import bar_restore_in_place, calm, during, equal, main, row, say, step, turns, with_peer
+from steps import calm, during, equal, main, row, say, step, turns, with_peer
 
 
 def ask_on(name: tuple[str, int], gate: int) -> None:
@@ -91,7 +91,7 @@ def workers() -> None:
     served(serve)
 
 
-@row("servers that it has started on any node, also during a move and as a local guest, get connections")
+@row("servers that it has started on any node, also during a move and after a return, get connections")
 def begun_everywhere() -> None:
     servers: dict[str, socket.socket] = {}
 
@@ -116,7 +116,6 @@ def begun_everywhere() -> None:
             call(name)
         if not (child := child or os.fork()):
             signal.pause()
-        bar_restore_in_place()
         for name in servers:
             call(name)
     os.kill(child, signal.SIGKILL)

@@ -5,7 +5,6 @@ with `row`.  It passes by returning and fails by raising.
 """
 
 import os
-import socket
 import sys
 import time
 import traceback
@@ -54,12 +53,6 @@ def calm(command: str = "") -> bool:
 def during(command: str = "") -> None:
     """Ask to be moved during the code that follows; afterwards the runner executes `command` at home."""
     say(f"during {command}")
-
-
-def bar_restore_in_place() -> list[int]:
-    """Connect to itself by TCP.  If it is away, it comes home as a local guest until these descriptors are closed."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return [socket.create_connection(server.getsockname()).detach(), server.accept()[0].detach()]
 
 
 def turns(command: str = "") -> Iterator[int]:

@@ -6,7 +6,7 @@ into the next tests.  That way also moves a long test, about once a second.
 
 The report has, for each suite and way, the tests that ran away at least until a recall, the time away, and the moves
 and recalls.  A suite fails if a test's result is one that it never had at home, if no test ran away, or if the logs
-have a fault other than a failed precaution of a local guest.  Three kinds of test are listed by name, and count neither
+have a fault.  Three kinds of test are listed by name, and count neither
 as equal nor as a failure:
 
     unsteady at home  Its result varies at home.  A file with a difference runs there twice more.

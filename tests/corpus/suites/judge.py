@@ -27,7 +27,6 @@ from tests.support.debian_sources import DebianSources
 
 _CHOSEN_TURNS = 20
 """Of a suite in one way, on average."""
-_PRECAUTION_AT_HOME = "why='it is already a local guest' outcome='it goes on where it is'"
 
 
 class _Trial(NamedTuple):
@@ -125,7 +124,7 @@ class SuiteJudge:
             logs = {node: node.log()[start:] for node, start in before.items()}
             text = "".join(f"--- node {node.number}{', home' * (node is home)}\n{log}" for node, log in logs.items())
             (self.directory_of(suite) / f"{name}.daemons.log").write_text(text)
-        return _Trial(results, mover.absence, causes_in(logs[home]), _faults_in(text))
+        return _Trial(results, mover.absence, causes_in(logs[home]), faults_in(text))
 
     def _run(self, suite: Suite, home: Node, files: Path, name: str, mover: Mover | None = None) -> Results:
         parts.prepare(home, files)
@@ -136,8 +135,3 @@ class SuiteJudge:
                 results |= found
                 print(f"=== {part.name}\n{output}", file=log, flush=True)
         return results
-
-
-def _faults_in(logs: str) -> list[str]:
-    """A local guest that makes a call in spite of a precaution is at home, and its tests show what came of it."""
-    return [line for line in faults_in(logs) if _PRECAUTION_AT_HOME not in line]

@@ -30,8 +30,10 @@ ROWS = [
     ("plumbing/whole_writes", "away"),
     ("rivals/appended", "away"),
     ("trees/renumbered", "away, home"),
-    ("rejoined/from_behind", "away, home"),
-    ("behind/terminal", "away, home"),
+    ("rejoined/from_home", "away, home"),
+    ("streams/much_unread", "away, home, away, home"),
+    ("internet/unaccepted", "away, home, away, home"),
+    ("paths/deleted_for_good", "away, home"),
     ("identity/ids", "away, home"),
     ("ipc/undone", "away, home"),
     ("rights/gives_up_root", "away, home"),
@@ -117,13 +119,13 @@ def test_the_row_passes(cluster: Cluster, rows: dict[str, Row], title: str, way:
     ids=[title for title, _ in IN_PLACE + SLOW_IN_PLACE],
 )
 def test_the_process_is_restored_in_place(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
-    assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
+    assert Run(cluster, rows[title], way).verdict() == Verdict("pass")
 
 
 @pytest.mark.parametrize(("title", "way"), ON_THE_OLDEST_KERNEL, ids=[title for title, _ in ON_THE_OLDEST_KERNEL])
 def test_it_needs_no_new_kernel(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     with oldest_kernel(cluster.nodes.values()):
-        assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
+        assert Run(cluster, rows[title], way).verdict() == Verdict("pass")
 
 
 def test_an_old_kernel_refuses_guard_regions(cluster: Cluster, rows: dict[str, Row]) -> None:

@@ -13,7 +13,6 @@ import re
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -22,7 +21,7 @@ import pytest
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, read_line, start
 from tests.support.capabilities import require
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
-from tests.support.fault_lab import barring, held
+from tests.support.fault_lab import held
 from tests.support.placed_lab import PLACING, is_placed, processes_named, send_signal, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.slow]
@@ -76,7 +75,6 @@ def python(expression):
 CHILD = "(child := os.fork()) or (libc.prctl(1, 9), signal.pause())"
 TAKE_TERMINAL = "os.getsid(0) == os.getpid() or os.setsid(), fcntl.ioctl(ends[1], termios.TIOCSCTTY, 0)"
 UNREAD = "fcntl.ioctl(9, termios.FIONREAD, bytes(4))[0]"
-BARRED = "bar_restore_in_place()"
 SEMAPHORE = "libc.sem_open(path[4:].encode(), os.O_CREAT, 0o600, 0)"
 CASES = {
     "processors": ["(cpus := os.sched_getaffinity(0))", "os.sched_getaffinity(0) == cpus"],
@@ -260,20 +258,6 @@ CASES = {
         "number",
         "$ tr -s ' ' </proc/sysvipc/sem | cut -d' ' -f3 | grep -qx ANSWER",
     ],
-    "local-guest-proc": [
-        "(device := os.stat('/proc').st_dev)",
-        BARRED,
-        "$ migrate PID home",
-        "os.stat('/proc').st_dev == device",
-    ],
-    "own-filter": [
-        "(allow := ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0x7FFF0000))), libc.prctl(38, 1, 0, 0, 0)",
-        f"{BARRED}, os.system('(until [ -e /tmp/PARENT ]; do sleep 0.2; done; rmdir /tmp/PARENT) &')",
-        "checked(libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow)), 0, 0))",  # the orphan bars a recall
-        "os.mkdir(path), [time.sleep(0.1) for _ in iter(lambda: os.path.exists(path), False)]",
-        "$ for try in 1 2 3; do migrate PID home && break; done",
-        "libc.kill(SERVER, 0) == 0",
-    ],
 }
 
 
@@ -288,7 +272,6 @@ NOT_AWAY_AT_THE_END = {
     "killed-children",
     "closed-file",
     "lost-input",
-    "passed-descriptor",
     "spanning-mremap",
     "overtaking-signal",
 }
@@ -549,25 +532,6 @@ def empty_packet(trial):
     return trial.step("ends[1].recv(1) == b''")
 
 
-@case("passed-descriptor", "share((ends := os.pipe())[1])")
-def passed_descriptor(trial):
-    with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(str(trial.path))
-        listener.listen()
-        trial.path.chmod(0o777)
-        trial.move()
-        trial.step(BARRED)
-        trial.move("home")
-        trial.step("(s := socket.socket(socket.AF_UNIX)).connect(path), socket.send_fds(s, [b'!'], [9])")
-        with listener.accept()[0] as connection:
-            (fd,) = socket.recv_fds(connection, 1, 1)[1]
-    trial.kill()
-    trial.home.wait_for(lambda: not processes_named(trial.home, "om-guest"), "the end of the guest shim")
-    with open(fd, "wb", buffering=0) as passed, contextlib.suppress(BrokenPipeError):
-        return passed.write(b"a") == 1
-    return False
-
-
 @pytest.fixture(scope="module")
 def lab(run_label):
     """The host has one of home's two processors."""
@@ -596,7 +560,7 @@ def last_answer(lab, server, name, *, is_away):
     if launcher := ["mosrun", "-2"] * (is_away and name in PLACED):
         wait_until_placing(home)
     command = PYTHON, "-c", PARENT, of_parent or "0", *launcher
-    with barring(home.path_of("/tmp")), start(home, *command, user="om") as parent:
+    with start(home, *command, user="om") as parent:
         trial = Trial(lab, parent, server, is_away=is_away)
         try:
             assert is_placed(home, trial.pid) == bool(launcher)

@@ -12,7 +12,6 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.local_guests import failing_in_place
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 UNDO = "/var/lib/openmosix/undo-at-start"
@@ -40,8 +39,7 @@ def test_a_guest_leaves_even_for_a_home_that_takes_no_guests(home: Node, host: N
         assert ask(process, "child") == "started"
         home.run(["mosctl", "block"])
         host.run(["mosctl", "lstay"])
-        with failing_in_place(home, process.pid):
-            host.run(["omdiscd", "--evacuate"])
+        host.run(["omdiscd", "--evacuate"])
         assert not list(host.path_of("/run/openmosix/guests").glob("*/guest.json"))
         assert ask(process, "child-says hello") == "hello"
         assert home.run(["migrate", str(process.pid), "2"], user="om", check=False).returncode != 0

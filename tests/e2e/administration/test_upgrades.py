@@ -10,7 +10,7 @@ from tests.e2e.administration.test_unequal_nodes import away, job, meet, refusal
 from tests.e2e.conftest import FIRST_POINTS_ONLY, PROGRAMS, PYTHON, ask, migrate, start
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster
-from tests.support.local_guests import bring_home_as_local_guest
+from tests.support.fault_lab import failing
 from tests.support.paths import CHECKOUT
 from tests.support.placed_lab import PATIENT, is_placed
 from tests.support.releases import PREVIOUS_RELEASE, earlier_command, start_release
@@ -24,7 +24,12 @@ def nodes(run_label):
     with own_cluster(2, f"{run_label}-upgrade", start_daemon=False, real_time=True) as made:
         for node in made.nodes.values():
             configure(node, f'{PATIENT}[balancing]\npolicy = "none"\n{FIRST_POINTS_ONLY}')
-            for program in (PROGRAMS / "answers.py", PROGRAMS / "pool.py", CHECKOUT / "examples/simulate"):
+            for program in (
+                PROGRAMS / "answers.py",
+                PROGRAMS / "pool.py",
+                PROGRAMS / "evaluator.py",
+                CHECKOUT / "examples/simulate",
+            ):
                 shutil.copy(program, node.path_of("/tmp"))
         yield list(made.nodes.values())
         print(made.logs())
@@ -94,26 +99,38 @@ def test_moved_and_placed_jobs_run_on_and_come_home(nodes):
             assert home.path_of(f"/tmp/of-{process.pid}").read_text() == "upgraded"
 
 
-def test_a_job_that_cannot_be_restored_in_place_comes_home_as_a_local_guest(nodes):
-    """Its old home shim then talks to a new guest shim."""
+def test_a_job_that_its_old_shim_would_make_a_local_guest_is_restored_in_place(nodes):
+    """That shim replaces a TCP connection only after a guest shim on its own node has failed."""
     home, host = nodes
-    with start_release(home, PREVIOUS_RELEASE) as old_home, start_release(host, PREVIOUS_RELEASE) as old_host:
+    namespace = "os.readlink('/proc/self/ns/pid')"
+    with start_release(home, PREVIOUS_RELEASE) as old_home, start_release(host, PREVIOUS_RELEASE):
+        meet(home, host)
+        with start(home, PYTHON, "/tmp/evaluator.py", user="om") as process:
+            at_home = ask(process, namespace)
+            migrate(home, process, 2, "om")
+            assert ask(process, "ends = connected_pair('127.0.0.1'); ends[0].send(b'unread')") == "6"
+            upgrade(home, old_home)
+            meet(home, host)
+            migrate(home, process, "home", "om")
+            assert (ask(process, namespace), ask(process, "ends[1].recv(9)")) == (at_home, "b'unread'")
+            home.wait_for(lambda: not request(home, "guests")["guests"], "the exit of the guest shim")
+
+
+@pytest.mark.slow
+def test_a_local_guest_of_the_previous_release_runs_on_and_is_restored_in_place(nodes):
+    home, host = nodes
+    with start_release(home, PREVIOUS_RELEASE) as old_home, start_release(host, PREVIOUS_RELEASE):
         meet(home, host)
         with job(home) as process:
             migrate(home, process, 2, "om")
             assert ask(process, "child") == "started"
-            upgrade(home, old_home)
-            meet(home, host)
-            bring_home_as_local_guest(home, process.pid)
-            assert [guest["pid"] for guest in request(home, "guests")["guests"]] == [process.pid]
-            assert ask(process, "child-says hello") == "hello"
-            upgrade(host, old_host)
-            meet(home, host)
-            assert "can only come home" in refusal(home, process, 2)
-            migrate(home, process, "home", "om")
-            assert away(home) == {}
+            with failing(home, f"home-in-place-{process.pid}"):
+                assert not request(home, "migrate", pid=process.pid, to="home")["in_place"]
+                upgrade(home, old_home)
+                assert [guest["pid"] for guest in request(home, "guests")["guests"]] == [process.pid]
+                assert ask(process, "child-says hello") == "hello"
             home.wait_for(lambda: not request(home, "guests")["guests"], "the exit of the guest shim")
-            assert (ask(process, "check"), ask(process, "child-ends")) == ("ok", "4")
+            assert (away(home), ask(process, "check"), ask(process, "child-ends")) == ({}, "ok", "4")
 
 
 @pytest.mark.slow

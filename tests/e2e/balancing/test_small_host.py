@@ -133,25 +133,21 @@ def test_a_job_that_has_just_grown_waits_until_home_has_room(nodes, start: str) 
         assert job.communicate(timeout_s=30)[0] == b"%d\n" % JOB_BYTES
 
 
-@pytest.mark.parametrize("flags", ["MAP_SHARED", "MAP_PRIVATE"])
-def test_a_pool_comes_home_where_its_table_fits_once(nodes, flags: str) -> None:
+def test_a_pool_comes_home_where_its_table_fits_once(nodes) -> None:
     home, host = nodes
-    with limited(home, 5 * TABLE_BYTES), waiting(home, POOL.format(flags=flags)) as job:
+    with limited(home, 5 * TABLE_BYTES), waiting(home, POOL.format(flags="MAP_SHARED")) as job:
         fork_on_host(home, job)
         with short_of_memory(host):
             home.wait_for(lambda: f"process.recalled pid={job.pid} " in home.log(), "its return")
         assert job.communicate(b"\n")[0] == b"0\n"
 
 
-def test_a_pool_is_not_restored_in_place_without_room_for_each_copy(nodes) -> None:
-    """Its lock rules out a local guest, whose workers would share the table."""
-    home, host = nodes
-    lock = "import fcntl; lock = open('/tmp/pool.lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)"
-    with limited(home, 5 * TABLE_BYTES), waiting(home, lock + POOL.format(flags="MAP_PRIVATE")) as job:
+def test_a_pool_with_a_private_table_forks_at_home_and_stays_if_its_copies_would_not_fit(home: Node) -> None:
+    with limited(home, 5 * TABLE_BYTES), waiting(home, POOL.format(flags="MAP_PRIVATE")) as job:
         fork_on_host(home, job)
-        with short_of_memory(host):
-            refusal = rf"Process {job.pid} goes on where it is: it needs 1\d\d\d MB"
-            home.wait_for(lambda: re.search(refusal, home.log()), "the reason in home's log")
+        home.wait_for(lambda: re.search(rf"process.recalled pid={job.pid} .*share much memory", home.log()), "the log")
+        with pytest.raises(MosixError, match=r"would make \d+ MiB of copies"):
+            ask(home, "migrate", pid=job.pid, to=2)
         assert job.communicate(b"\n")[0] == b"0\n"
 
 

@@ -27,8 +27,6 @@ with contextlib.suppress(PermissionError):  # after it has started anew
 open("/tmp/bar", "w").close()
 while os.access("/tmp/barred", os.X_OK):
     time.sleep(0.02)
-if sys.argv[1:]:
-    os.system("sleep 99 &")  # an orphan rules out a local guest
 os.listdir("/run/openmosix/hpc")
 """
 REAPS_LATE = """

@@ -10,7 +10,7 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, tmp_on_disk
-from tests.support.fault_lab import barring, held
+from tests.support.fault_lab import held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 disk = tmp_on_disk("btrfs")
@@ -20,7 +20,7 @@ Start = Callable[..., NodeProcess]
 @pytest.fixture
 def new(home: Node) -> Iterator[Start]:
     """Start a process that evaluates the expressions sent to it, at home or on the given node."""
-    with barring(home.path_of("/tmp")), contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as stack:
 
         def started(node: int = 0) -> NodeProcess:
             process = stack.enter_context(start(home, PYTHON, "/tmp/mapper.py", user="om"))
@@ -48,17 +48,14 @@ def refusal(home: Node, process: NodeProcess) -> str:
     return home.run(["migrate", str(process.pid), "2"], check=False).stderr
 
 
-@pytest.mark.parametrize("is_local_guest", [False, True])
-def test_an_opener_waits_until_the_mapper_is_home(home: Node, new: Start, is_local_guest: bool) -> None:
-    mapper, other, path = new(2), new(), f"/tmp/mapped-away-{is_local_guest}"
-    if is_local_guest:
-        ask(mapper, "bar_restore_in_place()")
+def test_an_opener_waits_until_the_mapper_is_home(home: Node, new: Start) -> None:
+    mapper, other, path = new(2), new(), "/tmp/mapped-away"
     assert ask(mapper, f"(memory := mapped('{path}')).write(b'a')") == "1"
     assert where(home, mapper) == 2
     assert ask(other, f"(memory := mapped('{path}')).read(1), memory.write(b'b')") == "(b'a', 1)"
     assert ask(mapper, "memory[:2]") == "b'ab'"
     assert "together" in refusal(home, mapper)
-    assert is_in_jail(mapper) == is_local_guest
+    assert not is_in_jail(mapper)
 
 
 def test_a_reader_moves_only_while_nobody_may_write(home: Node, new: Start) -> None:
@@ -119,11 +116,8 @@ def test_an_opener_goes_on_when_the_shim_dies(home: Node, new: Start) -> None:
         assert read_line(other) == "True"
 
 
-@pytest.mark.parametrize("is_local_guest", [False, True])
-def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start, is_local_guest: bool) -> None:
+def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start) -> None:
     job, other = new(2), new()
-    if is_local_guest:
-        ask(job, "bar_restore_in_place()")
     ask(other, "(memory := mmap.mmap(fd := opened('/tmp/mapped-locked'), 0))")
     assert ask(job, "lock_byte(fd := opened('/tmp/mapped-locked'))") == "None"
     assert ask(other, "compete(fd)") == "competing"
@@ -131,7 +125,7 @@ def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start, is_local_guest
     assert ask(other, "") == "0"
     assert ask(other, "memory[:5]") == "b'hello'"
     assert ask(job, "fcntl.lockf(fd, fcntl.LOCK_UN)") == ask(other, "lock_byte(fd)") == "None"
-    assert is_in_jail(job) == is_local_guest
+    assert not is_in_jail(job)
 
 
 def test_a_lock_taken_at_home_outlasts_a_mapping_made_away(home: Node, new: Start) -> None:

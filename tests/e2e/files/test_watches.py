@@ -124,17 +124,6 @@ def test_a_file_that_is_removed_during_the_replay_of_its_events_causes_no_recall
         assert f"process.recalled pid={watcher.pid} " not in home.log()
 
 
-def test_a_local_guest_gets_an_overflow_and_then_stays(home: Node, directory: str) -> None:
-    with watcher_of(home, directory, CREATE) as watcher:
-        migrate(home, watcher, 2)
-        assert ask(watcher, "ends = connected_pair('127.0.0.1'); len(ends)") == "2"  # not restorable in place
-        migrate(home, watcher, "home")
-        assert ask(watcher, "events(fd, 1)") == str([(OVERFLOW, "")])
-        assert "it uses inotify as a local guest" in refusal(home, watcher, 2)
-        home.run(["touch", f"{directory}/file"])
-        assert ask(watcher, "events(fd, 1)") == str([(CREATE, "file")])
-
-
 def test_watches_that_a_host_cannot_serve_are_refused(home: Node, directory: str) -> None:
     with watcher_of(home, directory, OPEN) as watcher:
         assert "watches for files being opened or read" in refusal(home, watcher, 2)

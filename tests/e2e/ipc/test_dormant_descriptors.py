@@ -7,7 +7,6 @@ import pytest
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, start
 from tests.e2e.ipc.test_shared_descriptors import IS_AWAY, family
-from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -183,17 +182,6 @@ def test_a_child_of_a_pools_worker_comes_home_with_the_semaphores(home: Node) ->
         home.run(["migrate", ask(parent, "(pool := forks.Pool(1)).apply(os.getpid)"), "2"])
         assert ask(parent, f"pool.apply(eval, [{task!r}]), done.get_value()") == "(5, 1)"
         assert ask(parent, f"pool.apply(eval, [{IS_AWAY!r}]), pool.terminate()") == "(False, None)"
-
-
-@pytest.mark.slow
-def test_a_local_guest_is_restored_in_place_for_a_use(home: Node) -> None:
-    with family(home, "tcp", EVENT_LOOP) as job:
-        assert not job.move("2")
-        job.ask("ours, its = socket.socketpair(); os.fork() or (its.recv(1), os._exit(os.eventfd_read(counter)))")
-        bring_home_as_local_guest(home, job.pid)
-        assert job.is_away
-        assert job.ask("os.eventfd_write(counter, 1); ours.send(b'x'); os.wait()[1] >> 8") == "6"
-        assert not job.is_away
 
 
 def test_a_descriptor_in_the_workers_own_epoll_set_is_in_use(home: Node) -> None:

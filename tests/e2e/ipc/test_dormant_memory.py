@@ -7,7 +7,6 @@ import pytest
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, start
 from tests.e2e.ipc.test_shared_descriptors import IS_AWAY, family
-from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -106,13 +105,6 @@ def test_a_bus_error_of_its_own_reaches_the_worker(home: Node) -> None:
         job.ask("os.ftruncate(fd := os.memfd_create('m'), 1); own = mmap.mmap(fd, 1); os.ftruncate(fd, 0)")
         assert job.ask("os.WTERMSIG(os.wait()[1]) if os.fork() else own[0]") == "7"
         assert job.is_away
-
-
-def test_a_local_guest_is_restored_in_place_for_a_use(home: Node) -> None:
-    with family(home, "pipe", ANONYMOUS) as job:
-        assert not job.move("2")
-        bring_home_as_local_guest(home, job.pid)
-        assert job.ask(f"{IS_AWAY}, page[:6], {IS_AWAY}") == "(True, b'parent', False)"
 
 
 def test_the_last_user_at_home_does_not_take_the_memory_along(home: Node) -> None:

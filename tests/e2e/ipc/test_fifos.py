@@ -7,8 +7,7 @@ import os
 import pytest
 
 from omlab.node import Node
-from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
-from tests.support.local_guests import bring_home_as_local_guest
+from tests.e2e.conftest import PYTHON, migrate, read_line
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -28,7 +27,7 @@ def test_a_fifo_connects_to_home_from_every_node(home: Node) -> None:
             migrate(home, process, 2, "om")
             assert tell("check") == "ok"
             assert tell("child") == "started"
-            bring_home_as_local_guest(home, process.pid)
+            migrate(home, process, "home", "om")
             assert tell("child-says hello") == "hello"
             migrate(home, process, 3, "om")
             assert tell("child-says again") == "again"
@@ -72,20 +71,3 @@ def test_fifos_opened_while_away_connect_to_home_each_time(home: Node) -> None:
         questions.write_text("home\n")
         assert replies.read_text() == "got home\n"
         shell.kill()
-
-
-def test_a_local_guest_leaves_only_when_it_has_read_a_fifo_of_home(home: Node) -> None:
-    """The second reader keeps the data in home's FIFO, from where it would be sent again."""
-    home.path_of("/tmp/evaluator.py").write_bytes((PROGRAMS / "evaluator.py").read_bytes())
-    home.run(["mkfifo", "/tmp/once"], user="om")
-    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
-        migrate(home, job, 2)
-        ask(job, "ends = os.pipe(); os.fork() or (os.close(ends[1]), os.read(ends[0], 1), os._exit(0))")
-        bring_home_as_local_guest(home, job.pid)
-        with open(os.open(path := home.path_of("/tmp/once"), os.O_RDONLY | os.O_NONBLOCK), "rb"):
-            ask(job, "fd = os.open('/tmp/once', os.O_RDONLY | os.O_NONBLOCK); fd")
-            path.write_text("words")
-            assert "a FIFO to read first" in home.run(["migrate", str(job.pid), "3"], check=False).stderr
-            assert ask(job, "os.read(fd, 99)") == "b'words'"
-            migrate(home, job, 3)
-            assert ask(job, "os.read(fd, 99)") == "b''"

@@ -7,13 +7,11 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, read_line, start
-from tests.support.local_guests import bring_home_as_local_guest, hold_retries
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
 def _move(home: Node, child: str, to: int | str) -> None:
-    hold_retries(home, child)
     home.run(["migrate", child, str(to)], user="om")
 
 
@@ -32,23 +30,6 @@ def test_a_process_away_comes_home_to_pass_a_descriptor(home: Node, kind: str, w
         assert ask(parent, "where") == "guest"
         assert ask(parent, word) == "through"
         assert ask(parent, "where") == "in place"
-        _end(parent)
-
-
-def test_a_local_guest_passes_descriptors_and_stays_while_it_shares_one(home: Node) -> None:
-    with start(home, PYTHON, "/tmp/passer.py", "STREAM", user="om") as parent:
-        child = read_line(parent)
-        _move(home, child, 2)
-        assert ask(parent, "settle") == "done"
-        bring_home_as_local_guest(home, child)
-        assert [ask(parent, word) for word in ("receive", "send", "call")] == ["through"] * 3
-        assert ask(parent, "where") == "guest"
-        assert ask(parent, "lend") == "done"
-        refused = home.run(["migrate", child, "3"], user="om", check=False)
-        assert "another process has it too" in refused.stderr
-        assert ask(parent, "finish") == "through"
-        _move(home, child, 3)
-        assert ask(parent, "send") == "through"
         _end(parent)
 
 
@@ -99,9 +80,6 @@ def test_moves_keep_flags_options_and_names(home: Node) -> None:
             ("open", 3),
         ):
             assert ask(parent, word) == "[]", f"before the move to {place}"
-            if word == "settle":
-                bring_home_as_local_guest(home, child)
-            else:
-                _move(home, child, place)
+            _move(home, child, place)
         assert ask(parent, "look") == "[]"
         _end(parent)

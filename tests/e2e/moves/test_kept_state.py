@@ -43,14 +43,6 @@ def test_a_memfd_keeps_mode_and_owner_and_can_be_executed(home: Node) -> None:
         assert ask(process, "report") == before
 
 
-def test_pages_shared_since_a_fork_are_shared_at_home_again(home: Node) -> None:
-    with holder(home, "forked") as process:
-        before_mb = int(ask(process, "report"))
-        migrate(home, process, 2)
-        migrate(home, process, "home")
-        assert int(ask(process, "report")) < before_mb + 24
-
-
 def test_a_restartable_sequence_is_aborted_by_every_move(home: Node, tmp_path: Path) -> None:
     source, library = Path(__file__).parents[2] / "support/critical_section.c", tmp_path / "section.so"
     subprocess.run(["gcc", "-O1", "-shared", "-fPIC", "-o", library, source], check=True)

@@ -1,17 +1,15 @@
-"""Migrating on from host to host, and coming home as a local guest."""
+"""Migrating on from host to host, and coming home with children."""
 
 from __future__ import annotations
 
-import json
 import signal
 
 import pytest
 
+from migrated.linux.syscalls import CAP_SYS_RESOURCE, has_capability
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
-from tests.support.fault_lab import held
-from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -74,46 +72,6 @@ def test_a_recall_arrives_after_a_child_has_joined_a_group_whose_leader_has_ende
         assert ask(job, "os.killpg(leader, 15); os.wait() == (member, 15)") == "True"
 
 
-def test_a_local_guest_is_restored_in_place_once_its_obstacle_is_gone(home: Node) -> None:
-    namespace = "os.readlink('/proc/self/ns/pid')"
-    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
-        at_home = ask(job, namespace)
-        migrate(home, job, 2)
-        ask(job, "ends = connected_pair('127.0.0.1'); ends[0].send(b'unread')")
-        with held(home, f"home-retrying-{job.pid}"):
-            for _ in range(2):
-                migrate(home, job, "home")
-                assert ask(job, namespace) != at_home
-            assert ask(job, "ends[1].recv(9), ends[0].close(), ends[1].close()") == "(b'unread', None, None)"
-        home.wait_for(lambda: ask(job, namespace) == at_home, "the restore in place")
-        moves = ["cat", f"/run/openmosix/hpc/pid/{job.pid}/nmigs"]
-        home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{job.pid}").exists(), "the end of the shim")
-        home.wait_for(lambda: home.run(moves).stdout.strip() == "3", "a count without the failed attempt")
-
-
-def test_a_process_tree_comes_home_as_a_local_guest(home: Node) -> None:
-    with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
-        identity = ask(process, "identity")
-        migrate(home, process, 2, "om")
-        assert ask(process, "child") == "started"
-        bring_home_as_local_guest(home, process.pid)
-        assert where(home, process.pid) == 0
-        (record,) = home.path_of("/run/openmosix/guests").glob("*/guest.json")
-        child = home.run(["pgrep", "-P", str(json.loads(record.read_text())["host_pid"])]).stdout.strip()
-        assert "moves only with its whole job" in home.run(["migrate", child, "2"], check=False).stderr
-        assert ask(process, "identity") == identity
-        assert ask(process, "check") == "ok"
-        assert ask(process, "child-says hello") == "hello"
-        migrate(home, process, 3, "om")
-        assert ask(process, "child-says again") == "again"
-        assert ask(process, "child-ends") == "4"
-        migrate(home, process, "home", "om")
-        assert ask(process, "identity") == identity
-        home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "the end of the shim")
-        assert ask(process, "exit 0") == ""
-        assert process.wait() == 0
-
-
 def test_what_a_process_leaves_running_lives_on(home: Node) -> None:
     script = 'echo ready; read go; (sleep 1; echo late > /tmp/late; echo "late to the pipe") & exit 6'
     with start(home, "/bin/bash", "-c", script, user="om") as process:
@@ -161,7 +119,8 @@ def test_unread_output_does_not_prevent_migrating_back(home: Node) -> None:
     lines = 1_000_000  # more than pipes and relays can hold, or the process could end before its last move
     script = f"print('ready', flush=True); [print('%07d' % number) for number in range({lines})]"
     with start(home, PYTHON, "-c", script, user="om") as process:
-        for node in (2, 3, "home", 2, "home"):
+        may_pass_pipe_max = has_capability(CAP_SYS_RESOURCE)  # each return enlarges the pipe
+        for node in (2, 3, "home", *(2, "home") * may_pass_pipe_max):
             migrate(home, process, node, "om")
         assert where(home, process.pid) == 0
         assert process.stdout is not None

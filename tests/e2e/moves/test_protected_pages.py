@@ -78,7 +78,7 @@ def test_code_is_patched_at_an_arrival(cluster: Cluster, tmp_path: Path, title: 
     build(tmp_path, groups=groups)
     install(cluster.nodes[1], tmp_path)
     (row,) = chosen(all_rows(tmp_path, groups), [title])
-    assert Run(cluster, row, "away, home").verdict() == Verdict("pass", behind=False)
+    assert Run(cluster, row, "away, home").verdict() == Verdict("pass")
 
 
 def test_they_are_saved_and_restarted(home: Node) -> None:

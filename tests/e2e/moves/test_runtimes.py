@@ -9,7 +9,6 @@ import pytest
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
 from tests.e2e.recalls.test_recall import where, why_it_came
-from tests.support.local_guests import failing_in_place
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 PROGRAM = PYTHON, "/tmp/recalled.py"
@@ -65,10 +64,8 @@ def test_open_kernel_files_are_read_at_home(home: Node, groups: dict[int, str]) 
         assert ask(process, statfs) == str(SYSFS_MAGIC)
         assert ask(process, "os.open(f'/proc/self/fd/{address}', os.O_WRONLY)") == "EACCES"
         ask(process, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
-        with failing_in_place(home, process.pid):
-            visit("home", 3)
+        visit("home", 3)
         assert ask(process, links) == before
-        assert home.run(["ls", "/run/openmosix/hpc/remote"]).stdout
         visit(3, 4)
         ask(process, "child.communicate(), os.dup2(begun, 77), os.close(begun), (begun := 77)")
         visit(2, 5)

@@ -30,25 +30,6 @@ def memfd():
     return report
 
 
-def forked():
-    """Reports the memory use, in MB, of three processes that share 32 MB."""
-    kept.append(os.urandom(32 << 20))
-    reader, writer = os.pipe()
-    pids = [os.getpid()]
-    for _ in range(2):
-        pids.append(os.fork())
-        if not pids[-1]:
-            os.close(writer)
-            os.read(reader, 1)
-            os._exit(0)
-
-    def report(_):
-        rows = [line.split() for pid in pids for line in open(f"/proc/{pid}/smaps_rollup")]
-        return sum(int(row[1]) for row in rows if row[0] == "Pss_Anon:") >> 10
-
-    return report
-
-
 def sequence():
     """Reports how often it went on inside a restartable sequence without the kernel's protection."""
     library = ctypes.CDLL(sys.argv[2])

@@ -3,7 +3,6 @@
  * "storm": calls that cannot block must not fail with EINTR. "block": calls that do block must.
  * Both include calls by a `syscall` instruction of its own.
  * "storm-more", "block-more": the same with calls that only a moved job may make. "objects" must come first, at home.
- * "ioctl": like "storm", with a command that only a local guest may use.
  * "handler PID": a handler that interrupts a hooked call must have its own calls intercepted. PID: a process at home.
  * "thread": starts a second thread, after which glibc makes its calls in another way. "again": starts itself anew.
  */
@@ -16,7 +15,6 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/file.h>
-#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/msg.h>
 #include <sys/sem.h>
@@ -67,12 +65,6 @@ static void storm(const char *path) {
     TRY(getsockname(pair[0], (void *)data, &(socklen_t){16})) TRY(getpeername(pair[0], (void *)data, &(socklen_t){16}))
     tick(0);
     if (fcntl(unconnected, F_GETFL) & O_NONBLOCK) printf("O_NONBLOCK; ");
-}
-
-static void storm_of_ioctls(void) {
-    tick(500);
-    for (int round = 0; round < 10; round++) TRY(ioctl(0, 0x1234))
-    tick(0);
 }
 
 static void block(void) {
@@ -141,7 +133,6 @@ int main(int count, char **arguments) {
         if (!strcmp(line, "again\n")) execv(arguments[0], arguments);
         if (!strcmp(line, "thread\n") && !pthread_create(&thread, 0, nothing, 0)) pthread_join(thread, 0);
         if (!strcmp(line, "storm\n")) storm(arguments[0]);
-        if (!strcmp(line, "ioctl\n")) storm_of_ioctls();
         if (!strcmp(line, "block\n")) block();
         if (!strcmp(line, "objects\n")) queue = msgget(IPC_PRIVATE, 0600), set = semget(IPC_PRIVATE, 1, 0600);
         if (!strcmp(line, "storm-more\n")) storm_more();

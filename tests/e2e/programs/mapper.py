@@ -60,14 +60,6 @@ def take(unit: ctypes.c_void_p) -> int:
     return int(libc.sem_timedwait(unit, (ctypes.c_long * 2)(int(time.time()) + 60, 0)))
 
 
-def bar_restore_in_place() -> None:
-    """See `barring` in fault_lab.py."""
-    os.chdir("/tmp/barred")
-    open("/tmp/bar", "w").close()
-    while os.access(".", os.X_OK):
-        time.sleep(0.02)
-
-
 def execute(path: str, statement: str, times: int = 1) -> object:
     """Run the statement, each time in a new connection, and return its last first row."""
     for _ in range(times):

@@ -1,16 +1,14 @@
 """Passes descriptors to and from a parent that stays at home.  passer.py STREAM|SEQPACKET
 
-The child prints its PID, and then obeys one command per line.  After "settle" it has a child of its own.
+The child prints its PID, and then obeys one command per line.
 """
 
 import os
 import socket
-import subprocess
 import sys
 
 KIND = getattr(socket, f"SOCK_{sys.argv[1]}")
 HOME = os.readlink("/proc/self/ns/pid")
-children = []
 PATH = f"/tmp/passer-{os.getpid()}"
 
 
@@ -55,9 +53,7 @@ def obey(sock, commands):
     print("ready", os.getpid(), sep="\n", flush=True)
     for word in map(str.strip, sys.stdin):
         answer = b"done"
-        if word == "settle":
-            children.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
-        elif word == "where":
+        if word == "where":
             answer = b"in place" if os.readlink("/proc/self/ns/pid") == HOME else b"guest"
         elif word == "receive":
             os.write(commands, b"r")
@@ -67,7 +63,7 @@ def obey(sock, commands):
             with left, right:
                 finish(send_pipe(left))
                 answer = read_all(receive_pipe(right))
-        elif word in ("send", "lend"):
+        elif word == "send":
             os.write(commands, b"s")
             writer = send_pipe(sock)
         elif word == "call":
@@ -75,7 +71,7 @@ def obey(sock, commands):
             with socket.socket(socket.AF_UNIX, KIND) as new:
                 new.connect(PATH)
                 writer = send_pipe(new)
-        if word in ("send", "call", "finish"):
+        if word in ("send", "call"):
             finish(writer)
             answer = sock.recv(100)
         print(answer.decode(), flush=True)

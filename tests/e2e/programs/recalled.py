@@ -4,7 +4,7 @@ import ctypes
 import errno
 import mmap
 import os
-import select
+import select  # noqa: F401
 import signal
 import socket  # noqa: F401
 import struct
@@ -92,18 +92,6 @@ def bar_restore_in_place() -> None:
     open("/tmp/bar", "w").close()
     while os.access(".", os.X_OK):
         time.sleep(0.02)
-
-
-def bar_the_way_home() -> None:
-    """An orphan also rules out a local guest."""
-    bar_restore_in_place()
-    if not (child := os.fork()):
-        if not os.fork():
-            hangup = select.poll()
-            hangup.register(0, 0)
-            hangup.poll(60_000)  # until the test is over
-        os._exit(0)
-    os.waitpid(child, 0)
 
 
 print("ready", flush=True)

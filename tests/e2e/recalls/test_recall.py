@@ -134,7 +134,7 @@ def test_the_hpc_tree_is_that_of_home(home: Node, away: NodeProcess) -> None:
 
 def test_callers_that_expect_a_refusal_get_it_if_they_cannot_come_home(home: Node, away: NodeProcess) -> None:
     with barring(home.path_of("/tmp")):
-        assert ask(away, "bar_the_way_home() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
+        assert ask(away, "bar_restore_in_place() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
         said = ask(away, "shell('mps')")
     assert "could not be brought home" in said
     assert said.endswith("(1)")

@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import shlex
 import shutil
 import signal
@@ -22,7 +21,6 @@ from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.placement.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
 from tests.support.clusters import stay
 from tests.support.fault_lab import barring, failing, held
-from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
 
@@ -77,11 +75,11 @@ STATES = {
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 CASES += [("locked_in_vfork", "moved"), slow("protection_key", "placed")]
 CASES += [pytest.param("protection_key", "moved", marks=[pytest.mark.slow, pytest.mark.pkeys])]
-CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
+CASES += [("locks_renumbered", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
 CASES += [slow("moved_system_v", "moved"), ("only_in_flight", "moved")]
 CASES += [slow(state, "moved") for state in ("large_memfd", "output_in_flight", "epoll_in_flight")]
-CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock_among_twins", "both_kinds_of_lock")]
+CASES += [slow(state, "moved") for state in ("lock_among_twins", "both_kinds_of_lock")]
 CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]
 CASES += [slow(state, "moved") for state in ("pipe_of_an_ended_child", "new_lock_in_flight", "old_lock_in_flight")]
 CASES += [slow("both_kinds_renumbered", "moved"), slow("guarded_segment", "moved")]
@@ -313,19 +311,16 @@ def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None
     ("change", "steps"),
     [
         ("replaced", "start change move"),
-        ("replaced", "move start change settle"),
         ("unreadable", "move start change"),
         *(slow(change, "place start change") for change in ("replaced", "removed", "unreadable")),
         *(slow(change, "start move change") for change in CHANGES),
         *(slow(change, "move start change") for change in CHANGES if change != "unreadable"),
-        *(slow(change, "move start settle change") for change in CHANGES),
         slow("removed", "start change move"),
-        slow("removed", "move start change settle"),
     ],
 )
 @pytest.mark.needs("dash")
 def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: Node, change: str, steps: str) -> None:
-    """They are root's, as in an upgrade.  "settle" makes the job a local guest."""
+    """They are root's, as in an upgrade."""
     install = "cd $(mktemp -d); chmod 755 .; mkdir lib; cp /bin/dash sh; cp /lib/x86*/libm.so.6 lib/libm.so; : > data"
     path, *inodes = home.run(["sh", "-ec", f"{install}; pwd; stat -c%i sh lib/libm.so data"]).stdout.split()
     prefix = ["mosrun", "-2"] if "place" in steps else []
@@ -341,85 +336,16 @@ def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: N
             elif step == "place":  # a recalled job of mosrun is moved to its node again, if that accepts it
                 after.callback(lab.nodes[2].run, ["mosctl", "noblock"])
                 lab.nodes[2].run(["mosctl", "block"])
-            else:
-                assert ask(shell, "sleep 999 & echo started") == "started"
-                bring_home_as_local_guest(home, shell.pid)
         assert ask(shell, IS_FILTERED) == "2"
         assert ask(shell, f"ionice -p 1 > /dev/null; {IS_FILTERED}") == "0", home.log()
         links = f"cd /proc/{shell.pid}; stat -Lc%i exe map_files/$(grep -m1 libm.so maps | cut -d' ' -f1) fd/3"
         assert home.run(["sh", "-ec", links]).stdout.split() == inodes
 
 
-@pytest.mark.parametrize(
-    "call",
-    [
-        "libc.prctl(38, 1, 0, 0, 0), libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow)))",
-        slow("libc.shmctl(one := libc.shmget(0, 1, 0o600), 0 * libc.shmat(one, 0, 0), 0)"),
-        slow("libc.unshare(0x1000_0000)"),
-        slow("libc.semop(SEMAPHORES, struct.pack('3h', 0, 0, 0), 1)"),
-    ],
-)
-def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: str) -> None:
-    """Another user's semaphores at home do not prevent that."""
-    with contextlib.ExitStack() as after, start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        semaphores = home.run(["ipcmk", "-S", "1"]).stdout.split()[-1]
-        after.callback(home.run, ["ipcrm", "-s", semaphores])
-        namespace = ask(job, "os.readlink('/proc/self/ns/pid')")
-        migrate(home, job, 2)
-        assert ask(job, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
-        bring_home_as_local_guest(home, job.pid)
-        assert ask(job, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
-        assert ask(job, call.replace("SEMAPHORES", semaphores)) in ("0", "(0, 0)")
-        assert ask(job, "os.readlink('/proc/self/ns/pid')") == namespace
-
-
-def test_the_orphans_of_a_local_guest_are_restored_in_place(home: Node) -> None:
-    orphan = f"(until [ -e /tmp/ended ]; do sleep 0.05; done; {WHERE}) & echo started"
-    with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
-        migrate(home, shell, 2)
-        assert ask(shell, orphan) == "started"
-        bring_home_as_local_guest(home, shell.pid)
-        assert ask(shell, IS_FILTERED) == "2"
-        assert ask(shell, "echo ends; exit 3") == "ends"
-        assert shell.wait(30) == 3
-        home.run(["touch", "/tmp/ended"])
-        assert read_line(shell) == "home", home.log()
-
-
-def test_a_job_that_ends_while_it_moves_on_is_no_fault(home: Node) -> None:
-    """It is a local guest, since there is no third node."""
-    with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
-        migrate(home, shell, 2)
-        assert ask(shell, "sleep 999 & echo started") == "started"
-        bring_home_as_local_guest(home, shell.pid)
-        assert ask(shell, "kill $!; wait; echo alone") == "alone"
-        (record,) = home.path_of("/run/openmosix/guests").glob("*/guest.json")
-        body = json.loads(record.read_text())["host_pid"]
-        with held(home, "guest-sending-on") as arrives:
-            mover = home.popen(["migrate", str(shell.pid), "2"])
-            arrives()
-            home.run(["kill", str(body)])
-            home.wait_for(lambda: not home.path_of(f"/proc/{body}").exists(), "the end of the body")
-        assert (shell.wait(30), mover.wait(30) != 0) == (-signal.SIGTERM, True)
-
-
 def in_flight(path: str) -> str:
     """The expression that opens a new file as `fd`, and sends it to `pair[1]`."""
     send = f"socket.send_fds(pair[0], [b'x'], [fd := os.open({path!r}, os.O_RDWR | os.O_CREAT)])"
     return f"(pair := (socket := __import__('socket')).socketpair()), {send}"
-
-
-@pytest.mark.slow
-def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: Node) -> None:
-    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        ask(job, f"{in_flight('/tmp/sent')}, os.write(fd, b'ab'), os.close(fd)")
-        migrate(home, job, 2)
-        ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
-        bring_home_as_local_guest(home, job.pid)
-        is_filtered = "'Seccomp:\\t2' in open('/proc/self/status').read()"
-        assert ask(job, f"{is_filtered}, os.remove('/tmp/sent')") == "(True, None)"
-        assert ask(job, f"libc.unshare(0x1000_0000), {is_filtered}") == "(0, False)"
-        assert ask(job, "os.pread(fd := socket.recv_fds(pair[1], 1, 1)[1][0], 9, 0), os.read(fd, 9)") == "(b'ab', b'')"
 
 
 @pytest.mark.slow
@@ -430,33 +356,6 @@ def test_a_lock_in_flight_at_home_is_kept(home: Node) -> None:
         assert ask(job, "libc.inotify_init() > 0") == "True"
         assert home.run(["flock", "-n", "/tmp/locked", "true"], check=False).returncode == 1
         assert moved.returncode
-
-
-@pytest.mark.slow
-def test_a_local_guest_keeps_a_lock_that_it_leaves_in_flight(home: Node) -> None:
-    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        ask(job, in_flight("/tmp/left"))
-        migrate(home, job, 2)
-        ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
-        bring_home_as_local_guest(home, job.pid)
-        assert ask(job, "libc.flock(fd, 2), os.close(fd), libc.unshare(0x1000_0000)") == "(0, None, 0)"
-        assert home.run(["flock", "-n", "/tmp/left", "true"], check=False).returncode == 1
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("way", ["shared", "read-only"])
-def test_a_local_guest_runs_a_program_that_it_has_written_and_closed(home: Node, way: str) -> None:
-    path, is_filtered = f"/tmp/own-{way}", "'Seccomp:\\t2' in open('/proc/self/status').read()"
-    script = f"exec 3<> {path}; cat /bin/true >&3; exec {PYTHON} -ISc {shlex.quote(EVALUATES)}"
-    with start(home, "sh", "-c", script, user=USER) as job:
-        other = f"exec 3>> {path}; echo ready; read go"
-        with start(home, "sh", "-c", other, user=USER) if way == "shared" else contextlib.nullcontext():
-            ask(job, f"os.fchmod(3, {0o644 if way == 'shared' else 0o444})")
-            migrate(home, job, 2)
-        ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
-        bring_home_as_local_guest(home, job.pid)
-        assert ask(job, f"os.system('/bin/true'), {is_filtered}") == "(0, True)"
-        assert ask(job, f"os.fchmod(3, 0o555), os.close(3), os.system('{path}')") == "(None, None, 0)"
 
 
 @pytest.mark.parametrize("way", ["moved", "placed"])

@@ -9,11 +9,9 @@ import os
 import pytest
 
 from omlab.node import Node
-from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.e2e.placement.test_placed_jobs import USER, home, lab  # noqa: F401
 from tests.e2e.recalls.test_recall_arrives import obstacles, outcome, overlay  # noqa: F401
-from tests.support.local_guests import bring_home_as_local_guest
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.slow]
 STATES = [
@@ -46,55 +44,42 @@ IS_FILTERED = "'Seccomp:\\t2' in open('/proc/self/status').read()"
 NEEDS_PLACE = "libc.getpriority(os.PRIO_USER, 0) > -21"
 
 
-@pytest.mark.parametrize("way", ["moved", "placed", "guest"])
+@pytest.mark.parametrize("way", ["moved", "placed"])
 @pytest.mark.parametrize("state", STATES)
 def test_it_is_restored_in_place(home: Node, state: str, way: str) -> None:
     home.run(["sh", "-ec", "mkdir -p /tmp/barred/open; chmod 777 /tmp/barred/open"])
     logged = len(home.log())
     expected = outcome(home, state, "at home")
     assert "home" in expected[0]
-    assert outcome(home, state, way.replace("guest", "moved"), way) == expected, home.log()[logged:]
+    assert outcome(home, state, way) == expected, home.log()[logged:]
     assert "recall_failed" not in home.log()[logged:]
-    assert ("behind_the_deputy" in home.log()[logged:]) == (way == "guest")
 
 
-def become_local_guest(home: Node, job: NodeProcess) -> None:
-    ask(job, "fork()")
-    bring_home_as_local_guest(home, job.pid)
-    assert f"behind_the_deputy pid={job.pid} " in home.log()
-
-
-@pytest.mark.parametrize("way", ["moved", "guest"])
-def test_it_is_restored_in_place_below_its_changed_root(home: Node, way: str) -> None:
+def test_it_is_restored_in_place_below_its_changed_root(home: Node) -> None:
     """It has files from before and after the move, inside and outside that root."""
-    home.run(["sh", "-ec", f"mkdir -p /tmp/{way}/inner; echo outside > /tmp/outside"])
-    before = f"old = [os.open(path, os.O_RDWR) for path in ('/tmp/outside', '/dev/null')]; os.chroot('/tmp/{way}')"
+    home.run(["sh", "-ec", "mkdir -p /tmp/rooted/inner; echo outside > /tmp/outside"])
+    before = "old = [os.open(path, os.O_RDWR) for path in ('/tmp/outside', '/dev/null')]; os.chroot('/tmp/rooted')"
     with start(home, PYTHON, "-ISc", EVALUATES, before, user="root") as job:
         migrate(home, job, 2)
-        if way == "guest":
-            become_local_guest(home, job)
         ask(job, "os.chdir('/inner'), os.write(file := os.open('/file', os.O_RDWR | os.O_CREAT), b'inside')")
         ask(job, "(memory := mmap.mmap(file, 0, access=mmap.ACCESS_COPY)), (top := os.open('/', os.O_RDONLY))")
         ask(job, "(new := list(map(os.dup, old))), list(map(os.close, old))")
         assert ask(job, NEEDS_PLACE) == "True", home.log()
-        assert os.readlink(home.path_of(f"/proc/{job.pid}/cwd")).endswith(f"/tmp/{way}/inner")  # not a deputy's
+        assert os.readlink(home.path_of(f"/proc/{job.pid}/cwd")).endswith("/tmp/rooted/inner")  # not a deputy's
         assert ask(job, "os.getcwd(), sorted(os.listdir(top)), os.listdir('/..') == os.listdir('/')") == (
             "('/inner', ['file', 'inner'], True)"
         )
         assert ask(job, "memory[:], os.write(file, b'!'), os.read(new[0], 7), os.write(new[1], b'x')") == (
             "(b'inside', 1, b'outside', 1)"
         )
-        assert home.path_of(f"/tmp/{way}/file").read_text() == "inside!"
+        assert home.path_of("/tmp/rooted/file").read_text() == "inside!"
 
 
-@pytest.mark.parametrize("way", ["moved", "guest"])
 @pytest.mark.parametrize("ids", ["0, 1000, 0", "1000, 1000, 0"])
-def test_it_is_restored_in_a_directory_that_only_its_saved_id_may_enter(home: Node, ids: str, way: str) -> None:
+def test_it_is_restored_in_a_directory_that_only_its_saved_id_may_enter(home: Node, ids: str) -> None:
     home.run(["mkdir", "-p", "-m", "700", "/tmp/of-root"])
     with start(home, PYTHON, "-ISc", EVALUATES, f"os.setresuid({ids})", user="root") as job:
         migrate(home, job, 2)
-        if way == "guest":
-            become_local_guest(home, job)
         ask(job, "os.seteuid(0), os.chdir('/tmp/of-root'), os.seteuid(1000)")
         assert ask(job, f"{NEEDS_PLACE}, {IS_FILTERED}") == "(True, False)", home.log()
         assert ask(job, "os.getcwd(), os.access('.', os.X_OK, effective_ids=True)") == "('/tmp/of-root', False)"
@@ -105,22 +90,7 @@ def test_a_tree_with_two_roots_stays(home: Node) -> None:
         assert "changed root directory" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
 
 
-@pytest.mark.parametrize("runner", ["job", "other"])
-def test_a_program_that_a_local_guest_has_closed_runs(home: Node, runner: str) -> None:
-    path = f"/tmp/closed-for-{runner}"
-    before = f"subprocess.run(['cp', '/bin/true', '{path}']); fd = os.open('{path}', os.O_WRONLY)"
-    with start(home, PYTHON, "-ISc", EVALUATES, before, user=USER) as job:
-        migrate(home, job, 2)
-        become_local_guest(home, job)
-        ask(job, "os.close(fd), os.kill(child, 9), os.wait()")
-        if runner == "job":
-            assert ask(job, f"subprocess.call('{path}')") == "0"
-        else:
-            home.run([path], user=USER)
-        assert ask(job, IS_FILTERED) == "True"
-
-
-@pytest.mark.parametrize("way", ["moved", "placed", "guest"])
+@pytest.mark.parametrize("way", ["moved", "placed"])
 def test_a_shared_log_that_all_have_closed_runs(home: Node, way: str) -> None:
     """It becomes executable only then."""
     path = f"/tmp/log-{way}"
@@ -131,10 +101,6 @@ def test_a_shared_log_that_all_have_closed_runs(home: Node, way: str) -> None:
         pid = ask(shell, "os.getpid()")
         if way != "placed":
             home.run(["migrate", pid, "2"])
-        if way == "guest":
-            ask(shell, "fork()")
-            bring_home_as_local_guest(home, pid)
-            ask(shell, "os.kill(child, 9), os.wait()")
         assert ask(shell, f"os.close(3), {IS_FILTERED}") == "(None, True)"
         home.run(["sh", "-c", f"echo > {path}.go"], user=USER)
         home.wait_for(lambda: not home.path_of(f"{path}.go").exists(), "the shell's close")

@@ -19,7 +19,6 @@ from tests.e2e.security.test_job_limits import scope  # noqa: F401
 from tests.support.capabilities import require
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
-from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 from tests.support.tiers import slow
 
@@ -82,14 +81,6 @@ def with_links(home, other, command):
     names = {"pid": other.pid, "terminal": read_line(other)}
     home.run(["sh", "-ec", LINKS.format(**names)], user="om")
     return command.format(**names)
-
-
-@contextlib.contextmanager
-def local_guest(home):
-    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-        migrate(home, process, 2)
-        bring_home_as_local_guest(home, process.pid)
-        yield process
 
 
 def test_the_usual_paths_cause_no_recall(home, shell):
@@ -188,21 +179,7 @@ def test_the_other_processes_and_terminals_of_home_exist(home, way, command):
         assert ask(shell, command) == at_home(home, command)
 
 
-@pytest.mark.parametrize(
-    "expression",
-    [
-        "'{pid}' in os.listdir('/proc')",
-        slow("os.path.exists('/proc/{pid}/fd')"),
-        slow("'eth1' in open('/proc/net/dev').read()"),
-    ],
-)
-def test_a_local_guest_finds_the_other_processes_and_the_network_of_home(home, expression):
-    with start(home, PYTHON, "-c", HOLDER, user="om") as other, local_guest(home) as process:
-        assert (ask(process, "os.path.exists('/proc/4000000')"), ask(process, IS_IN_JAIL)) == ("False", "True")
-        assert (ask(process, expression.format(pid=other.pid)), ask(process, IS_IN_JAIL)) == ("True", "False")
-
-
-@pytest.mark.parametrize("way", ["placed", "moved", "local"])
+@pytest.mark.parametrize("way", ["placed", "moved"])
 def test_the_parent_and_the_session_leader_are_the_real_ones(home, way):
     if way == "placed":
         wait_until_placing(home)
@@ -213,8 +190,6 @@ def test_the_parent_and_the_session_leader_are_the_real_ones(home, way):
         pid, *ancestors = ask(top, "f'{os.getpid()} {os.getppid()} {os.getsid(0)}'").strip("'").split()
         if way != "placed":
             home.run(["migrate", pid, "2"])
-        if way == "local":
-            bring_home_as_local_guest(home, pid)
         for ancestor in ancestors:
             facts = "stat -c %U P; head -qn1 P/comm P/status; cut -d ' ' -f2-7 P/stat; wc -c <P/cmdline"
             facts = facts.replace("P", f"/proc/{ancestor}")
@@ -242,16 +217,6 @@ def test_a_process_stays_with_an_open_file_that_would_describe_the_jail(home):
         ask(process, "os.open('/proc/self/mountinfo', 0), os.open('/proc/1/stat', 0)")
         with pytest.raises(MosixError, match=r"/mountinfo, which another node cannot use.*/proc/1/stat"):
             migrate(home, process, 2)
-
-
-@pytest.mark.slow
-def test_a_guest_does_not_move_on_with_an_open_file_that_would_describe_the_next_jail(home):
-    with local_guest(home) as process:
-        fd = ask(process, "os.open('/proc/1/stat', 0)")
-        with pytest.raises(MosixError, match="/proc/1/stat, which another node cannot use"):
-            migrate(home, process, 2)
-        ask(process, f"os.close({fd})")
-        migrate(home, process, 2)
 
 
 def test_an_open_file_of_sysfs_keeps_its_name(home):
@@ -534,15 +499,6 @@ def test_a_program_without_hooks_starts_one_that_it_may_not_read(home, programs)
     with program_away(home, "moved", "no-library-pie") as process:
         assert (ask(process, "exec /tmp/no-library"), where(home, process)) == ("ready", 2)
         assert ask(process, "exec /tmp/unreadable") == "ready"
-
-
-@pytest.mark.slow
-def test_a_new_program_of_a_local_guest_gets_no_false_eintr(home, programs):
-    with local_guest(home) as process:
-        assert ask(process, f"shell({WHERE!r}), shell('echo storm | /tmp/dynamic')") == "('away (0)', 'ready (0)')"
-        assert ask(process, f"shell('echo ioctl | /tmp/dynamic'), shell({WHERE!r})") == "('ready (0)', 'away (0)')"
-        interrupts = "shell('echo interrupt | /tmp/no-library')"
-        assert ask(process, f"{interrupts}, shell({WHERE!r})") == "('ready done (0)', 'home (0)')"
 
 
 def test_a_job_with_limits_of_its_own_does_not_share_a_standing_jail(home, scope):  # noqa: F811

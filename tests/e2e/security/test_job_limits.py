@@ -11,7 +11,6 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.local_guests import bring_home_as_local_guest
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 MEMORY_BYTES, TASKS, QUOTA_US = 100 << 20, 12, 70_000
@@ -92,18 +91,13 @@ def test_memory_that_has_moved_counts_against_the_limit(home: Node, scope: list[
 
 
 @pytest.mark.usefixtures("scored_shims")
-def test_limits_hold_away_after_migrating_on_and_as_a_local_guest(
-    cluster: Cluster, home: Node, scope: list[str]
-) -> None:
+def test_limits_hold_away_and_after_migrating_on(cluster: Cluster, home: Node, scope: list[str]) -> None:
     with start(home, *scope, PYTHON, "/tmp/limited.py") as process:
         assert ask(process, "take 50") == "taken"
         assert ask(process, "threads") == str(TASKS - 1)
         score = ask(process, "score")
-        for number in (2, 3, 1):
-            if number == 1:
-                bring_home_as_local_guest(home, process.pid)
-            else:
-                migrate(home, process, number, "om")
+        for number in (2, 3):
+            migrate(home, process, number, "om")
             if number == 2:
                 assert ask(process, "child") == "started"
             cluster.nodes[number].wait_for(lambda: ask(process, "threads") == str(TASKS - 2), "the limit on tasks")

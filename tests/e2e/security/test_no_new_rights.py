@@ -9,37 +9,8 @@ import pytest
 from omlab.node import Node
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.fault_lab import Mover, barring, held
-from tests.support.local_guests import bring_home_as_local_guest, failing_in_place
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-
-
-@pytest.mark.parametrize(
-    ("kind", "make", "swap"),
-    [
-        ("directory", "mkdir -m 755 own; chown om own; mkdir -m 755 closed/other", "ln -s closed/other own"),
-        ("mapping", "umask 022; echo own >own; chown om own; echo not >closed/other", "mv closed/other own"),
-    ],
-    ids=["directory-by-link", "mapping-by-rename"],
-)
-def test_a_copy_that_got_another_file_never_runs(home: Node, kind: str, make: str, swap: str) -> None:
-    """For a local guest, CRIU opens home's real files as root.  The path is changed for just that moment."""
-    place = f"/tmp/swapped-{kind}"
-    home.run(["sh", "-ec", f"mkdir -m 755 {place}; cd {place}; mkdir -m 700 closed; {make}"])
-    with start(home, PYTHON, "/tmp/holder.py", kind, f"{place}/own", user="om") as process:
-        before = ask(process, "report")
-        migrate(home, process, 2)
-        ask(process, "begin")
-        with failing_in_place(home, process.pid), held(home, "guest-made") as restored:
-            with held(home, "guest-prepare") as dumped:
-                mover = Mover(home, process, "home")
-                dumped()
-                home.run(["sh", "-ec", f"cd {place}; mv own aside; {swap}"])
-            restored()
-            home.run(["sh", "-ec", f"cd {place}; rm own; mv aside own"])
-        assert mover.result().returncode == 0  # at its second try
-        assert ask(process, "report") == before
 
 
 def test_an_o_path_descriptor_is_not_served_for_reading(home: Node) -> None:
@@ -99,30 +70,4 @@ def test_a_restriction_that_proc_does_not_show_keeps_a_process_at_home(home: Nod
         assert ask(process, SANDBOXES[reason]) == "0"
         with pytest.raises(MosixError, match=reason):
             migrate(home, process, 2)
-        assert ask(process, "1 + 1") == "2"
-
-
-@pytest.mark.parametrize("reason", list(SANDBOXES)[:2])
-def test_a_local_guest_is_restored_in_place_before_it_enters_a_sandbox(home: Node, reason: str) -> None:
-    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-        migrate(home, process, 2)
-        assert ask(process, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
-        bring_home_as_local_guest(home, process.pid)
-        assert [ask(process, one) for one in (IS_IN_JAIL, SANDBOXES[reason], IS_IN_JAIL)] == ["True", "0", "False"]
-        with pytest.raises(MosixError, match=reason):
-            migrate(home, process, 2)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("reason", list(SANDBOXES)[:2])
-def test_a_local_guest_that_enters_a_sandbox_stays_in_it(home: Node, reason: str) -> None:
-    with barring(home.path_of("/tmp")), start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-        migrate(home, process, 2)
-        assert ask(process, "bar_restore_in_place()") == "None"
-        migrate(home, process, "home")
-        assert [ask(process, one) for one in (SANDBOXES[reason], IS_IN_JAIL)] == ["0", "True"]
-        assert ask(process, "os.chdir('/')") == "None"  # nothing else prevents a restore in place
-        for destination in (2, "home"):
-            with pytest.raises(MosixError, match=reason):
-                migrate(home, process, destination)
         assert ask(process, "1 + 1") == "2"

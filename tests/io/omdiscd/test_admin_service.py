@@ -144,7 +144,7 @@ async def test_expel_sends_all_away_and_goes_on_blocking(bench: Bench) -> None:
     assert bench.migration.guest_list == []
 
 
-async def test_expel_leaves_a_local_guest_alone(bench: Bench) -> None:
+async def test_expel_leaves_a_local_guest_of_the_previous_release_alone(bench: Bench) -> None:
     local = GuestHere(10, bench.cluster.own_node, 9, 1000)
     bench.migration.guest_list = [local, GuestHere(11, 2, 11, 1000)]
     assert await bench.ask("admin.expel") == {"moved": 1}

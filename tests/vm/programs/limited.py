@@ -1,9 +1,7 @@
-"""Reports its limits twice a second.  SIGUSR1: take 40 MB.  SIGUSR2: start a child.  SIGHUP: become unmovable."""
+"""Reports its limits twice a second.  SIGUSR1: take 40 MB.  SIGHUP: become unmovable."""
 
 import mmap
 import signal
-import socket
-import subprocess
 import threading
 import time
 from pathlib import Path
@@ -31,7 +29,7 @@ def threads() -> int:
     return len(started)
 
 
-for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
+for number in (signal.SIGUSR1, signal.SIGHUP):
     signal.signal(number, lambda number, _: wanted.append(number))
 while True:
     time.sleep(0.5)
@@ -39,11 +37,6 @@ while True:
         case signal.SIGUSR1:
             kept.append(b"x" * (40 << 20))
             print("taken", flush=True)
-        case signal.SIGUSR2:
-            kept.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
-            with socket.create_server(("127.0.0.1", 0)) as server:  # it rules out a restore in place
-                kept += socket.create_connection(server.getsockname()), server.accept()[0]
-            print("child", flush=True)
         case signal.SIGHUP:
             kept.append(mmap.mmap(-1, RESERVED_BYTES, mmap.MAP_PRIVATE, mmap.PROT_READ))
             print("reserved", flush=True)

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.socket_options import Option, set_options
 from migrated.probe.sockets.state import OpenSocket
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import socket_of
@@ -59,6 +60,15 @@ class NewConnections:
         if link not in self.made and (end := self._ends.get(link)) is not None:
             self._make(link, end)
         return self.made.get(link)
+
+    def bound_at_home(self, link: str, found: OpenSocket, options: list[Option]) -> socket.socket:
+        """The socket to replace one that is bound, but neither listens nor is connected.  Raises OSError."""
+        with acting_as(self._user):
+            sock = self._opened.enter_context(socket.socket(found.family))
+            set_options(sock, options)
+            sock.bind(found.local)
+        self.made[link] = sock
+        return sock
 
     def _make(self, link: str, end: ConnectionEnd) -> None:
         if end.peer is PeerPlace.UNACCEPTED:

@@ -128,7 +128,7 @@ class GuardedPipe:
         self._relay.set_peeked(b"")
 
     def _has_unread_input(self) -> bool:
-        """With such input a worker could come home only as a local guest, which would go on slowing its pool."""
+        """A return could put such input back only behind what the pool's other workers are reading."""
         return not self._is_copy and not self._plain.is_over() and self._plain.is_filled()
 
     def _is_served(self) -> bool:

@@ -8,12 +8,12 @@ import socket
 import sys
 import tempfile
 
-from job_steps import WAS_PLACED, fork, is_away, libc, need_home, say, without_local_guest
+from job_steps import WAS_PLACED, fork, is_away, libc, need_home, say, start_orphan
 
 
 def descriptors_in_flight() -> None:
     """Of the pipe, the socket and the file, it has closed its own descriptor.  Plain data precedes them."""
-    without_local_guest()
+    start_orphan()
     (sender, receiver), (reader, writer), (near, far) = socket.socketpair(), os.pipe(), socket.socketpair()
     kept, named = open(__file__, "rb", buffering=0), os.open(__file__, os.O_RDONLY)
     os.write(writer, b"piped"), near.send(b"sent"), os.read(named, 3)
@@ -51,7 +51,7 @@ def send_and_close(sender: socket.socket, *fds: int) -> None:
 def only_in_flight() -> None:
     """None of them can be opened by a name.  The memfd is sent twice, and the eventfd waits in a passed socket."""
     was_away, (sender, receiver), (near, far) = is_away(), socket.socketpair(), socket.socketpair()
-    without_local_guest()
+    start_orphan()
     memory, files = os.memfd_create("passed"), [tempfile.mkstemp() for _ in range(3)]
     for fd in (memory, *dict(files)):
         os.write(fd, b"abcdef"), os.lseek(fd, 1, os.SEEK_SET)
@@ -66,7 +66,7 @@ def only_in_flight() -> None:
 
 
 def output_in_flight() -> None:
-    without_local_guest()
+    start_orphan()
     sender, receiver = socket.socketpair()
     os.dup2(1, 2), send_and_close(sender, 1, 2)
     libc.inotify_init()
@@ -77,7 +77,7 @@ def output_in_flight() -> None:
 def pipe_of_an_ended_child() -> None:
     """The child is from before the move, and alone has the output."""
     EARLY_PAIR[1].send(b"x"), os.wait()
-    without_local_guest()
+    start_orphan()
     libc.inotify_init()
     os.dup2(socket.recv_fds(EARLY_PAIR[1], 1, 1)[1][0], 1)
     need_home()
@@ -89,7 +89,7 @@ def send_output_on_request() -> None:
 
 
 def epoll_in_flight() -> None:
-    without_local_guest()
+    start_orphan()
     (sender, receiver), waiting = socket.socketpair(), select.epoll()
     waiting.register(os.eventfd(1), select.EPOLLIN)
     socket.send_fds(sender, [b"x"], [waiting.fileno()]), waiting.close()
@@ -99,7 +99,7 @@ def epoll_in_flight() -> None:
 
 def closed_but_watched() -> None:
     """Each file is still open: under another number, in a child or in flight.  Number 51 is watched twice."""
-    without_local_guest()
+    start_orphan()
     (sender, receiver), (turn, give_turn), waiting = socket.socketpair(), os.pipe(), select.epoll()
     pipes = [os.pipe() for _ in range(5)]
     for number, (reader, _) in zip((50, 52, 53, 51, 51), pipes, strict=True):
@@ -117,7 +117,7 @@ def closed_but_watched() -> None:
 
 def closed_at_once() -> None:
     """The other end of a pipe and of a socket pair reports the hang-up without delay."""
-    without_local_guest()
+    start_orphan()
     (reader, writer), (near, far), ends = os.pipe(), socket.socketpair(), select.poll()
     ends.register(reader, 0), ends.register(near, 0)
     need_home()
@@ -127,7 +127,7 @@ def closed_at_once() -> None:
 
 def watched_from_the_start() -> None:
     """The set, which a child shares, is from before the move."""
-    without_local_guest()
+    start_orphan()
     reader, writer = EARLY_PIPE
     os.dup(reader), os.close(reader), EARLY_PAIR[0].send(b"x"), EARLY_PAIR[0].recv(1)
     need_home()
@@ -142,7 +142,7 @@ def poll_on_request() -> None:
 
 def passed_events() -> None:
     """A child from before the move is passed a new eventfd.  The process of a pidfd has been reaped."""
-    without_local_guest()
+    start_orphan()
     counter, pidfd = os.eventfd(0), os.pidfd_open(child := fork("child", lambda: None))
     os.waitpid(child, 0)
     socket.send_fds(EARLY_PAIR[0], [b"x"], [counter])
@@ -161,7 +161,7 @@ def count_on_request() -> None:
 
 def many_descriptors() -> None:
     """They have the numbers of the deputy's own, and go beyond the limit with which the process has left."""
-    without_local_guest()
+    start_orphan()
     resource.setrlimit(resource.RLIMIT_NOFILE, (1100, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     with open(__file__) as file, select.epoll() as waiting:
         reader, writer = os.pipe()

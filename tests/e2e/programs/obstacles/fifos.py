@@ -6,7 +6,7 @@ import select
 import sys
 import tempfile
 
-from job_steps import fork, need_home, say, without_local_guest
+from job_steps import fork, need_home, say, start_orphan
 
 
 def read_polling(fd: int, count: int) -> bytes:
@@ -18,7 +18,7 @@ def read_polling(fd: int, count: int) -> bytes:
 
 def shared_pipe() -> None:
     """It polls descriptor 3, and reads less than there is.  Its shell reads the rest."""
-    without_local_guest()
+    start_orphan()
     say(len(read_polling(3, 70001)))  # more than is copied to it before it asks
     need_home()
     say(read_polling(3, 4))
@@ -33,7 +33,7 @@ def pipe_of_a_worker() -> None:
 
 def fifos_from_home() -> None:
     """One has a writer that waits for room.  The writer of the other has gone."""
-    without_local_guest()
+    start_orphan()
     full, ended = os.open("full", os.O_RDONLY | os.O_NONBLOCK), os.open("ended", os.O_RDONLY)
     first = read_polling(full, 2), read_polling(ended, 2)
     need_home()
@@ -42,7 +42,7 @@ def fifos_from_home() -> None:
 
 def fifo_for_both() -> None:
     """It has opened one with O_RDWR, whose writer waits for room.  Another writer follows."""
-    without_local_guest()
+    start_orphan()
     fd = os.open("full", os.O_RDWR)
     data = read_polling(fd, 2)
     need_home()
@@ -53,7 +53,7 @@ def fifo_for_both() -> None:
 
 def own_fifos() -> None:
     """As make's jobserver, as a shell's semaphore that has lost its name, and one whose writer has gone."""
-    without_local_guest()
+    start_orphan()
     os.chdir(tempfile.mkdtemp())
     for name in ("tokens", "removed", "left"):
         os.mkfifo(name)
@@ -68,7 +68,7 @@ def own_fifos() -> None:
 
 def fifo_in_vfork() -> None:
     """The child opens a FIFO, and then a file that needs home.  The reader must see no end of file in between."""
-    without_local_guest()
+    start_orphan()
     os.mkfifo(path := tempfile.mktemp())
     reader = fork("reader", lambda: say(open(path).read().strip()))
     opens = [(1, path, os.O_WRONLY, 0), (0, "/sys/class", os.O_RDONLY, 0)]

@@ -7,12 +7,12 @@ import subprocess
 import sys
 import tempfile
 
-from job_steps import bar_restore_in_place, need_home, say, without_local_guest
+from job_steps import bar_restore_in_place, need_home, say, start_orphan
 
 
 def removed_on_overlay() -> None:
     """An overlay has no file handles."""
-    without_local_guest()
+    start_orphan()
     os.chdir(tempfile.mkdtemp(dir="/tmp/overlay"))
     with open("file", "w+") as file:
         print("kept", file=file, flush=True)
@@ -24,7 +24,7 @@ def removed_on_overlay() -> None:
 
 def long_paths() -> None:
     """Of its directory, an open file, a mapped file, and the program of a child."""
-    without_local_guest()
+    start_orphan()
     os.makedirs(path := tempfile.mkdtemp() + ("/" + "d" * 200) * 19)
     os.chdir(path)
     child = subprocess.Popen([shutil.copy("/bin/cat", "./cat")], stdin=subprocess.PIPE)
@@ -50,7 +50,7 @@ def beyond_path_max() -> None:
 
 def barred_above() -> None:
     """It may search its working directory, but no longer the path to it."""
-    without_local_guest()
+    start_orphan()
     os.makedirs(path := tempfile.mkdtemp() + "/below")
     os.chdir(path), os.mkdir("here"), os.chmod("..", 0)
     need_home()
@@ -66,7 +66,7 @@ def execute_only() -> None:
 
 def beside_32_bit() -> None:
     """The child runs the program by way of a script, after a read that may have left an open lease."""
-    without_local_guest()
+    start_orphan()
     os.chdir(tempfile.mkdtemp())
     shutil.copy("/tmp/program-32", "copy")
     with open("script", "w") as script:
@@ -80,7 +80,7 @@ def beside_32_bit() -> None:
 
 def barred_from_the_start() -> None:
     """The deputy is still in that directory, and forks the children's deputies there."""
-    without_local_guest()
+    start_orphan()
     need_home()
     say(os.access(".", os.X_OK))
 

@@ -50,14 +50,14 @@ def orphan(work, before=lambda: None):
     return parent
 
 
-def without_local_guest() -> None:
-    """Start an orphan that lives as long as this process, so that only a restore in place can bring the tree home."""
+def start_orphan() -> None:
+    """Start an orphan that lives as long as this process."""
     wait, done = os.pipe()
     os.waitpid(fork("parent", orphan(lambda: (os.close(done), os.read(wait, 1)))), 0)
 
 
 def bar_restore_in_place() -> str:
-    """A moved job can only become a local guest until the returned file is executable.  See `barring` in fault_lab."""
+    """A moved job cannot come home until the returned file is executable.  See `barring` in fault_lab."""
     os.chdir("/tmp/barred")
     os.close(os.open("/tmp/bar", os.O_CREAT, 0o700 if WAS_PLACED else 0o600))
     while not WAS_PLACED and os.access(".", os.X_OK):

@@ -9,12 +9,11 @@ import tempfile
 
 from job_steps import (
     WAS_PLACED,
-    bar_restore_in_place,
     fork,
     libc,
     need_home,
     say,
-    without_local_guest,
+    start_orphan,
 )
 
 
@@ -29,7 +28,7 @@ def is_free(lock, name: str) -> bool:
 
 def locked_twice() -> None:
     """Each locked file is open twice.  The record lock is from before the move."""
-    without_local_guest()
+    start_orphan()
     with tempfile.NamedTemporaryFile() as first, open(first.name) as second, open(EARLY.name) as again:
         fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.close(0)
@@ -47,7 +46,7 @@ def lock_early() -> list[str]:
         os.dup2(fd, number), os.close(fd), names.append(name)
         lock(number, fcntl.LOCK_EX)
         if number == 20:
-            without_local_guest()
+            start_orphan()
     return names
 
 
@@ -58,7 +57,7 @@ def locks_renumbered() -> None:
     os.dup2(21, 31), os.dup2(22, 12), os.dup2(24, 14), os.write(31, b"ab")
     for fd in (20, 21, 23):
         os.close(fd)
-    without_local_guest()
+    start_orphan()
     need_home()
     say([is_free(fcntl.flock, name) for name in LOCKED[:4]], is_free(fcntl.lockf, LOCKED[4]))
     say(os.lseek(31, 0, os.SEEK_CUR), os.write(14, b"abc"), os.lseek(24, 0, os.SEEK_CUR))
@@ -67,31 +66,9 @@ def locks_renumbered() -> None:
     say([is_free(fcntl.flock, name) for name in LOCKED[1:4]])
 
 
-def locked_as_local_guest() -> None:
-    barred = bar_restore_in_place()
-    os.close(libc.inotify_init())
-    with tempfile.NamedTemporaryFile() as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        os.chmod(barred, 0o700)
-        os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
-        need_home()
-        say(is_free(fcntl.flock, file.name), fcntl.flock(file, fcntl.LOCK_UN), is_free(fcntl.flock, file.name))
-
-
-def record_lock_as_local_guest() -> None:
-    barred = bar_restore_in_place()
-    os.close(libc.inotify_init())
-    with tempfile.NamedTemporaryFile() as file:
-        os.chmod(barred, 0o700)
-        fcntl.lockf(file, fcntl.LOCK_EX, 1)
-        os.getpriority(os.PRIO_USER, 0)
-        need_home()
-        say(is_free(fcntl.lockf, file.name))
-
-
 def shared_locks() -> None:
     """One file has two locks of this process and one of a child, which has inherited those."""
-    without_local_guest()
+    start_orphan()
     with tempfile.NamedTemporaryFile() as first, open(first.name) as second, open(first.name):
 
         def child() -> None:
@@ -107,7 +84,7 @@ def shared_locks() -> None:
 
 
 def many_locks() -> None:
-    without_local_guest()
+    start_orphan()
     with tempfile.TemporaryDirectory() as directory:
         files = [open(f"{directory}/{number}", "w") for number in range(520)]
         for file in files:
@@ -117,7 +94,7 @@ def many_locks() -> None:
 
 
 def locked_and_deleted() -> None:
-    without_local_guest()
+    start_orphan()
     fd, name = tempfile.mkstemp()
     fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB), os.unlink(name)
     need_home()
@@ -127,7 +104,7 @@ def locked_and_deleted() -> None:
 def lock_among_twins() -> None:
     """A lock from before the move has a new descriptor, and its file is opened again in the same way."""
     os.dup2(21, 31), os.close(21), os.dup2(os.open(LOCKED[1], os.O_RDWR), 21), os.open(LOCKED[1], os.O_RDWR)
-    without_local_guest()
+    start_orphan()
     need_home()
     for fd in (21, 31):
         say(fcntl.flock(fd, fcntl.LOCK_UN), is_free(fcntl.flock, LOCKED[1]))
@@ -135,7 +112,7 @@ def lock_among_twins() -> None:
 
 def both_kinds_of_lock() -> None:
     """The record lock is from before the move."""
-    without_local_guest()
+    start_orphan()
     fcntl.flock(again := os.open(LOCKED[4], os.O_RDWR), fcntl.LOCK_EX)
     need_home()
     say(is_free(fcntl.lockf, LOCKED[4]), is_free(fcntl.flock, LOCKED[4]))
@@ -144,7 +121,7 @@ def both_kinds_of_lock() -> None:
 
 def both_kinds_renumbered() -> None:
     """Both locks are from before the move.  A close would release the record lock, so the old number stays."""
-    without_local_guest()
+    start_orphan()
     os.dup2(24, 14)
     need_home()
     say(is_free(fcntl.lockf, LOCKED[4]), is_free(fcntl.flock, LOCKED[4]))
@@ -167,7 +144,7 @@ def old_lock_in_flight() -> None:
 def receive_lock_at_home(receiver: socket.socket, fd: int, name: str) -> None:
     """The file is also open without a lock."""
     os.write(fd, b"abc"), os.lseek(fd, 1, os.SEEK_SET), os.close(fd), (other := os.open(name, os.O_RDWR))
-    without_local_guest()
+    start_orphan()
     need_home()
     say(fcntl.flock(other, fcntl.LOCK_UN), is_free(fcntl.flock, name))
     (fd,) = socket.recv_fds(receiver, 1, 1)[1]
@@ -176,7 +153,7 @@ def receive_lock_at_home(receiver: socket.socket, fd: int, name: str) -> None:
 
 def lock_of_an_ended_child() -> None:
     """A child from before the move passes its flock(2) and exits.  This process has a record lock on the file."""
-    without_local_guest()
+    start_orphan()
     PAIR[0].send(b"x")
     (fd,) = socket.recv_fds(PAIR[0], 1, 1)[1]
     os.waitpid(GIVER, 0)
@@ -197,7 +174,7 @@ def pass_lock() -> None:
 
 
 def locked_through_mapping() -> None:
-    without_local_guest()
+    start_orphan()
     fd, name = tempfile.mkstemp()
     os.write(fd, b"a"), fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     libc.mmap(None, 1, 1, 2, fd, 0), os.close(fd)  # PROT_READ, MAP_PRIVATE

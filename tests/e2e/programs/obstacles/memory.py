@@ -14,7 +14,7 @@ import threading
 import time
 import zlib
 
-from job_steps import WAS_PLACED, bar_restore_in_place, fork, is_away, libc, need_home, say, without_local_guest
+from job_steps import WAS_PLACED, bar_restore_in_place, fork, is_away, libc, need_home, say, start_orphan
 
 
 def workers() -> None:
@@ -27,7 +27,7 @@ def workers() -> None:
             waiting.poll()
         memory[mmap.PAGESIZE + os.read(turn, 1)[0]] = memory[0]
 
-    without_local_guest()
+    start_orphan()
     memory, (turn, give_turn), (wait, done) = mmap.mmap(-1, 2 * mmap.PAGESIZE), os.pipe(), os.pipe()
     memory[:2] = b"ab"
     children = [fork("worker", work) for _ in range(2)]
@@ -40,7 +40,7 @@ def workers() -> None:
 
 
 def system_v() -> None:
-    without_local_guest()
+    start_orphan()
     queue = libc.msgget(0, 0o600)
     need_home()
     say(libc.msgctl(queue, 0, None))
@@ -69,7 +69,7 @@ def moved_system_v() -> None:
         say(ctypes.string_at(again + mmap.PAGESIZE, 4), libc.mprotect(ctypes.c_void_p(again + mmap.PAGESIZE), 1, 3))
 
     was_away, (turn, give_turn), (wait, done) = is_away(), os.pipe(), os.pipe()
-    without_local_guest()
+    start_orphan()
     ctypes.memmove(attached := ATTACHED[SEGMENT], b"away", 4), ctypes.memmove(ATTACHED[DETACHED], b"kept", 4)
     system_call(67, ATTACHED[DETACHED])
     change_semaphore(0, 1, SEM_UNDO), send_message(2, b"second"), send_message(3, b"")
@@ -95,7 +95,7 @@ def moved_system_v() -> None:
 
 def guarded_segment() -> None:
     """The first guard region is from before the move.  A kernel may refuse both."""
-    without_local_guest()
+    start_orphan()
     install_guard(GUARDED + 2 * mmap.PAGESIZE)
     need_home()
     say([libc.write(os.pipe()[1], ctypes.c_void_p(GUARDED + page * mmap.PAGESIZE), 1) for page in range(3)])
@@ -136,7 +136,7 @@ def move_vdso_to(places: dict[str, tuple[int, int]]) -> None:
 
 def moved_vdso() -> None:
     """Its parts are far from each other.  They are moved back before the C library can miss them."""
-    without_local_guest()
+    start_orphan()
     before = vdso_parts()
     apart = {name: (number << 40, size) for number, (name, (_, size)) in enumerate(before.items(), 1)}
     move_vdso_to(apart)
@@ -152,7 +152,7 @@ def unmap_vdso() -> None:
 
 
 def unmapped_vdso() -> None:
-    without_local_guest()
+    start_orphan()
     unmap_vdso()
     need_home_without_vdso()
     say(vdso_parts())
@@ -162,7 +162,7 @@ def unmapped_vdso() -> None:
 def vdso_after_exec() -> None:
     """The process has left without a vdso, and gets one with its next program."""
     unmap_vdso(), say("ready"), os.read(0, 1)
-    program = "import time; from job_steps import *; without_local_guest(); need_home(); print(time.time() > 0)"
+    program = "import time; from job_steps import *; start_orphan(); need_home(); print(time.time() > 0)"
     os.chdir(os.path.dirname(__file__))
     os.execv(sys.executable, [sys.executable, "-SBc", program])
 
@@ -174,7 +174,7 @@ def at_deputys_address() -> None:
         os.read(turn, 1)
         say(ctypes.string_at(start, size) == b"x" * size)
 
-    without_local_guest()
+    start_orphan()
     start, size, (turn, give_turn) = 0x7FFB_FF77_0000, 1 << 17, os.pipe()
     ctypes.memset(system_call(9, start, size, 3, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | 0x10, -1, 0), ord("x"), size)
     child = fork("child", check)
@@ -201,7 +201,7 @@ def shared_otherwise() -> None:
 
 def large_memfd() -> None:
     """It is larger than a message may be, and sealed."""
-    without_local_guest()
+    start_orphan()
     fd = os.memfd_create("large", os.MFD_ALLOW_SEALING)
     for number in range(260):
         os.pwrite(fd, bytes([number % 251]) * (1 << 20), number << 20)
@@ -213,7 +213,7 @@ def large_memfd() -> None:
 
 
 def large_queues() -> None:
-    without_local_guest()
+    start_orphan()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     pairs, sent_bytes = [], 0
     while sent_bytes < 140 << 20:
@@ -225,7 +225,7 @@ def large_queues() -> None:
 
 
 def protection_key() -> None:
-    """The key is from before the move.  A local guest lacks it, so the call must wait for a restore in place."""
+    """The key is from before the move.  The call must wait until the job can come home."""
     threading.Timer(2, os.chmod, [bar_restore_in_place(), 0o700]).start()
     page = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory := mmap.mmap(-1, 1, mmap.MAP_PRIVATE))))
     key = libc.pkey_alloc(0, 0) if WAS_PLACED else KEY

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 
-from job_steps import NAMES, fork, is_away, libc, need_home, orphan, say, without_local_guest
+from job_steps import NAMES, fork, is_away, libc, need_home, orphan, say, start_orphan
 
 
 def describe() -> None:
@@ -118,7 +118,7 @@ def thread_apart() -> None:
 
 
 def lasting_orphan() -> None:
-    without_local_guest()
+    start_orphan()
     while is_away():
         time.sleep(0.05)
     need_home()
@@ -126,7 +126,7 @@ def lasting_orphan() -> None:
 
 def adopted() -> None:
     """The root has become a subreaper at home, and adopts a daemon."""
-    without_local_guest()
+    start_orphan()
     os.waitpid(fork("parent", orphan(lambda: (need_home(), describe()), os.setsid)), 0)
     os.wait()
 
@@ -148,12 +148,12 @@ def subreaper() -> None:
         os.waitpid(fork("parent", orphan(lambda: (need_home(), describe()))), 0)
         os.wait()
 
-    without_local_guest()
+    start_orphan()
     os.waitpid(fork("subreaper", adopt), 0)
 
 
 def new_terminal() -> None:
-    without_local_guest()
+    start_orphan()
     master, slave = os.openpty()
     need_home()
     os.write(slave, b"x")
@@ -175,7 +175,7 @@ def lead_terminal() -> None:
 
 
 def terminal_by_open() -> None:
-    without_local_guest()
+    start_orphan()
     os.waitpid(fork("leader", lead_terminal), 0)
 
 

@@ -14,19 +14,18 @@ import threading
 import time
 
 from job_steps import (
-    bar_restore_in_place,
     fork,
     libc,
     need_home,
     orphan,
     say,
-    without_local_guest,
+    start_orphan,
 )
 
 
 def unread_connections() -> None:
     """As gpg-agent: a daemon needs home before it has accepted its client.  A second client has an answer unread."""
-    without_local_guest()
+    start_orphan()
     with tempfile.TemporaryDirectory() as directory:
         server, early, late = (socket.socket(socket.AF_UNIX) for _ in range(3))
         server.bind(f"{directory}/socket")
@@ -67,7 +66,7 @@ def read_to_end(sock: socket.socket) -> bytes:
 
 def tcp_to_itself() -> None:
     """One connection is full and half closed, one has lost its peer, one is not accepted, and one is from home."""
-    without_local_guest()
+    start_orphan()
     for end in EARLY_ENDS:
         end.send(b"early")
     for end in EARLY_ENDS:
@@ -91,7 +90,7 @@ def tcp_to_itself() -> None:
 
 def tcp_unread() -> None:
     """All buffers are full in both directions.  The peer is at home, and answers with a digest of what it has got."""
-    without_local_guest()
+    start_orphan()
     sock = socket.create_connection(("127.0.0.1", int(sys.argv[2])))
     sent, names = flood(sock), (sock.getsockname(), sock.getpeername())
     need_home()
@@ -111,7 +110,7 @@ def tcp_peer() -> None:
 
 def tcp_unaccepted() -> None:
     """Of three clients of its own, one has sent nothing, one has sent a request, and one has closed."""
-    without_local_guest()
+    start_orphan()
     server = socket.create_server(("127.0.0.1", 0))
     silent, asking, closed = (socket.create_connection(server.getsockname()) for _ in range(3))
     asking.send(b"request"), asking.shutdown(socket.SHUT_WR), closed.send(b"last"), closed.close()
@@ -123,7 +122,7 @@ def tcp_unaccepted() -> None:
 
 def tcp_over_a_frame() -> None:
     """Its connections to itself hold more than one message between shims can."""
-    without_local_guest()
+    start_orphan()
     server, filled = socket.create_server(("127.0.0.1", 0)), []
     while sum(sent for _, _, sent in filled) < 20 << 20:
         client = socket.create_connection(server.getsockname())
@@ -134,7 +133,7 @@ def tcp_over_a_frame() -> None:
 
 def packets() -> None:
     """Packets wait in a pair, and from a peer that has gone.  Then it listens for packets."""
-    without_local_guest()
+    start_orphan()
     pairs = [socket.socketpair(type=socket.SOCK_SEQPACKET) for _ in range(2)]
     for sender, _ in pairs:
         sender.send(b"one"), sender.send(b""), sender.send(b"two")
@@ -148,7 +147,7 @@ def packets() -> None:
 
 def packets_from_home() -> None:
     """It inherits a connection and a listener.  Its parent sends packets to both."""
-    without_local_guest()
+    start_orphan()
     connection, server = (socket.socket(fileno=int(fd)) for fd in sys.argv[2:])
     connection.send(b"go")
     select.select([connection], [], []), select.select([server], [], [])
@@ -167,7 +166,7 @@ def forkserver() -> None:
     reader, writer = os.pipe()
     socket.send_fds(passing, [b"pipe"], [writer])
     os.close(writer), passing.close()
-    without_local_guest()
+    start_orphan()
     need_home()
     for data, fds, _, _ in [socket.recv_fds(server.accept()[0], 9, 9) for _ in range(2)]:
         say(data, [(os.write(fd, b"x"), os.close(fd)) for fd in fds])
@@ -187,12 +186,11 @@ def busy_server() -> None:
     threading.Thread(target=serve, daemon=True).start()
     say(server.getsockname()[1])
     queued.wait()
-    libc.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call; os.getpriority would keep the GIL
+    libc.getpriority(os.PRIO_USER, 0)  # os.getpriority would keep the GIL
     need_home()
 
 
 def interfaces() -> None:
-    bar_restore_in_place()
     with socket.socket() as sock:
         listed = ctypes.create_string_buffer(4000)
         size, _ = struct.unpack("iP", fcntl.ioctl(sock, 0x8912, struct.pack("iP", 4000, ctypes.addressof(listed))))
@@ -202,7 +200,7 @@ def interfaces() -> None:
 
 def tcp_unsent() -> None:
     """Clients of its own have sent more than their peers hold.  Two are not accepted, and two have closed."""
-    without_local_guest()
+    start_orphan()
     server = socket.create_server(("127.0.0.1", 0))
     clients = [socket.create_connection(server.getsockname()) for _ in range(2)]
     counts = [flood(client) for client in clients]
@@ -246,7 +244,7 @@ def is_refused(port: int) -> bool:
 
 def tcp_clients() -> None:
     """Clients at home wait at a listener from before the move, and at a new one, where one of its own waits too."""
-    without_local_guest()
+    start_orphan()
     new = socket.create_server(("127.0.0.1", 0))
     ports = [server.getsockname()[1] for server in (OLD_SERVER, new)]
     own = socket.create_connection(new.getsockname())
@@ -268,7 +266,7 @@ def tcp_clients() -> None:
 
 def tcp_shared_listener() -> None:
     """It has polled a listener that a process at home shares.  That process gets the next client."""
-    without_local_guest()
+    start_orphan()
     first = at_home(f"call('first', {(port := OLD_SERVER.getsockname()[1])})")
     select.select([OLD_SERVER], [], [])
     need_home()
@@ -298,7 +296,7 @@ def second_client(port: int) -> tuple[int, bytes]:
 
 def connecting() -> None:
     """It connects to full listeners: one at home without blocking, one at home from a thread, and one of its own."""
-    without_local_guest()
+    start_orphan()
     ports = at_home("full_listener()"), at_home("full_listener()"), full_listener()
     mapped, blocking, own = clients = socket.socket(socket.AF_INET6), socket.socket(), socket.socket()
     for sock, address in ((mapped, ("::ffff:127.0.0.1", ports[0])), (own, ("127.0.0.1", ports[2]))):
@@ -317,7 +315,7 @@ def connecting() -> None:
 
 def shared_sockets() -> None:
     """It has peeked at connections that a process at home reads too, and goes on using after they are closed here."""
-    without_local_guest()
+    start_orphan()
     for at, (sock, _) in enumerate(PAIRS):
         at_home(f"[PAIRS[{at}][1].send(word) for word in (b'one', b'two', b'six')]")
         sock.recv(3, socket.MSG_PEEK)
@@ -353,7 +351,7 @@ def shared_sockets_shut() -> None:
 def shared_sockets_shut_at_home() -> None:
     """The same for connections that were replaced at its return."""
     os.register_at_fork(after_in_child=lambda: [sock.close() for sock, _ in PAIRS])
-    without_local_guest()
+    start_orphan()
     at_home("[far.send(b'in') for _, far in PAIRS[1:]]")
     for sock, _ in PAIRS[1:]:
         sock.recv(2, socket.MSG_PEEK)
@@ -373,7 +371,7 @@ def shared_sockets_left() -> None:
 
 def polled_socket() -> None:
     """It polls descriptor 3, and reads less than there is.  Its parent reads the rest."""
-    without_local_guest()
+    start_orphan()
     select.select([3], [], [])
     say(os.read(3, 4))
     need_home()

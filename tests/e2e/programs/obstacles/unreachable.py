@@ -1,7 +1,4 @@
-"""States in which a file, a directory or a program cannot be opened again by its path.
-
-Each is entered on a host, or as a local guest if the second argument is "guest".
-"""
+"""States in which a file, a directory or a program cannot be opened again by its path."""
 
 import ctypes
 import fcntl
@@ -10,30 +7,18 @@ import os
 import shutil
 import struct
 import subprocess
-import sys
 import tempfile
 import time
 
-from job_steps import bar_restore_in_place, fork, libc, need_home, say
+from job_steps import fork, libc, need_home, say
 
 ACL_WITHOUT_RIGHTS = struct.pack("=I" + "HHi" * 3, 2, 1, 0, -1, 4, 0, -1, 0x20, 0, -1)
 
 
 def begin(top: str = "/tmp") -> str:
     """Enter a new directory below `top`, and return it."""
-    if sys.argv[2:] == ["guest"]:
-        request = bar_restore_in_place()
-        os.close(libc.inotify_init())
-        os.chmod(request, 0o700)
-        while not os.access(".", os.X_OK):
-            time.sleep(0.02)
     os.chdir(path := tempfile.mkdtemp(dir=top))
     return path
-
-
-def need_place() -> None:
-    libc.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
-    need_home()
 
 
 def descend() -> None:
@@ -44,7 +29,7 @@ def descend() -> None:
 def closed_directory() -> None:
     path = begin()
     os.chmod(".", 0o600)
-    need_place()
+    need_home()
     say(os.readlink("/proc/self/cwd") == path, os.access(".", os.X_OK))
 
 
@@ -54,14 +39,14 @@ def closed_by_acl() -> None:
     child = fork("child", lambda: (os.read(wait, 1), say(os.readlink("/proc/self/cwd") == path)))
     os.chdir("/")
     os.setxattr(path, "system.posix_acl_access", ACL_WITHOUT_RIGHTS)
-    need_place()
+    need_home()
     os.write(done, b"x"), os.waitpid(child, 0)
 
 
 def unreadable_directory() -> None:
     begin(), os.mkdir("open"), os.mkdir("open/inner")
     os.fchmod(fd := os.open("open", os.O_RDONLY), 0o300)
-    need_place()
+    need_home()
     say(len(list(os.scandir(fd))))
 
 
@@ -74,7 +59,7 @@ def unreadable_files() -> None:
         file.write(b"mapped")
         memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
     os.chmod("mapped", 0)
-    need_place()
+    need_home()
     say(os.write(pack, b"tail"), os.pread(pack, 9, 0), memory[:], os.readlink(f"/proc/self/fd/{pack}")[-5:])
 
 
@@ -86,7 +71,7 @@ def below_closed_directory() -> None:
     os.close(os.open("/tmp/bar", os.O_CREAT, 0o600)), os.chmod("/tmp/bar", 0o600)
     while os.access("/tmp/barred", os.X_OK):
         time.sleep(0.02)
-    need_place()
+    need_home()
     say(os.getcwd() == path, [os.readlink(f"/proc/self/fd/{fd}").removeprefix(path) for fd in fds])
     say(sorted(os.listdir(fds[0])), os.write(fds[1], b"x"))
 
@@ -97,7 +82,7 @@ def with_program(change, name: str = "./cat") -> None:
     with subprocess.Popen([name], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as child:
         child.stdin.write(b"1"), child.stdout.read(1)
         change()
-        need_place()
+        need_home()
         say(os.stat(f"/proc/{child.pid}/exe").st_ino == inode, child.communicate(b"2")[0])
 
 
@@ -157,7 +142,7 @@ def deleted_in_vfork() -> None:
         directory=removed,
     )
     say(os.listdir("/proc/self/fd") == before)
-    need_place()
+    need_home()
 
 
 def locked_in_vfork() -> None:
@@ -166,4 +151,4 @@ def locked_in_vfork() -> None:
     fcntl.lockf(fd := os.open("locked.gcda", os.O_RDWR | os.O_CREAT), fcntl.LOCK_SH)
     spawn("true", (7, "locked.gcda", os.O_RDONLY))
     os.waitpid(fork("child", lambda: fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)), 0)
-    need_place()
+    need_home()

@@ -42,7 +42,7 @@ def session_on(link: Link) -> HostSession:
     unused = dict.fromkeys(("destination", "migration_id", "token", "invalidations"))
     ports = dict.fromkeys(("control_port", "pages_port", "files_port"), 0)
     fence = JobFence(FileFence(), SOLE_JOB, PID)
-    return HostSession(2, link, is_local=False, has_file_server=False, fence=fence, **unused, **ports)
+    return HostSession(2, link, fence=fence, **unused, **ports)
 
 
 async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim: HomeState) -> None:

@@ -241,23 +241,6 @@ def test_a_guest_moves_on_to_a_second_jail(guest: Guest, scratch: Path, jails: l
     assert guest.log.read_text() == "on the first node\non the second node\n"
 
 
-def test_a_local_guest_keeps_its_ids_and_can_be_dumped(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
-    at_home = guest.ask("ids()")
-    names = guest.ask("os.readlink('/proc/self/ns/uts')")
-    jail = started(guest, scratch, jails, root="local")
-    restore(jail, guest)
-    release(jail)
-    assert guest.ask("ids()") == at_home
-    assert guest.ask("os.readlink('/proc/self/ns/uts')") == names
-    jail.freeze(LIMIT_S)
-    jail.send("dump", name="next", timeout_s=60)
-    done = jail.wait_for("dumped", "dump-failed", timeout_s=LIMIT_S)
-    assert done["ev"] == "dumped", done
-    jail.thaw()
-    guest.say("exit 3")
-    assert jail.wait_for("exit", timeout_s=LIMIT_S)["status"] == 3
-
-
 def test_final_offsets_survive_the_guest(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
     number = guest.ask("log.fileno()")
     jail = started(guest, scratch, jails)

@@ -69,10 +69,9 @@ def test_under_systemd_jails_lie_in_a_delegated_scope_or_nowhere(
     shims, guests = systemd_scopes.new_names()
     (tmp_path / "openmosix.slice" / guests).mkdir(parents=True)
     shim = Group(2, [], str(tmp_path), f"{tmp_path}/system.slice/{shims}/shims")
-    assert jail_parent(shim, is_guest=True) == f"{tmp_path}/openmosix.slice/{guests}"
-    assert jail_parent(shim, is_guest=False) == f"{tmp_path}/system.slice/{shims}"
+    assert jail_parent(shim) == f"{tmp_path}/openmosix.slice/{guests}"
     for other in ("system.slice/omdiscd.service", "user.slice/user-0.slice/session-1.scope"):
-        assert jail_parent(shim._replace(path=f"{tmp_path}/{other}"), is_guest=True) is None
+        assert jail_parent(shim._replace(path=f"{tmp_path}/{other}")) is None
 
 
 def test_a_node_without_groups_takes_only_jobs_without_limits(monkeypatch: pytest.MonkeyPatch) -> None:

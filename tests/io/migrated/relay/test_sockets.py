@@ -10,9 +10,8 @@ from collections.abc import Callable
 
 import pytest
 
-from migrated.relay.descriptor_channel import DescriptorChannel
-from migrated.relay.messages import Broken, Closed, Data, DescriptorsFollow, EndOfInput, Taken
-from migrated.relay.socket_ends import SocketSink, SocketSource, attach_descriptors, unread_in
+from migrated.relay.messages import Broken, Closed, Data, EndOfInput, Taken
+from migrated.relay.socket_ends import SocketSink, SocketSource, unread_in
 from migrated.wire.messages import Message
 
 KINDS = [socket.SOCK_STREAM, socket.SOCK_SEQPACKET]
@@ -22,8 +21,7 @@ TIMEOUT_S = 60.0
 class Relay:
     """A relay from `said`, which the test writes, to `heard`.  `told`: all messages but Data and Taken."""
 
-    def __init__(self, kind: int, is_gone: Callable[[], bool] = lambda: False, *, is_local: bool = False) -> None:
-        self.channels = [DescriptorChannel(end) for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)]
+    def __init__(self, kind: int, is_gone: Callable[[], bool] = lambda: False) -> None:
         self.said, source = socket.socketpair(socket.AF_UNIX, kind)
         self.kept, self.heard = socket.socketpair(
             socket.AF_UNIX, kind
@@ -32,14 +30,12 @@ class Relay:
         self.told: list[Message] = []
         self.changed = asyncio.Event()
         self.sink = SocketSink(1, self.kept.dup(), self._take, is_gone, (os.getpid(), 77, 78))
-        self.source = SocketSource(1, source, self._take, is_gone, channel=self.channels[0] if is_local else None)
+        self.source = SocketSource(1, source, self._take, is_gone)
 
     def _take(self, message: Message) -> None:
         match message:
             case Data(data=data):
                 self.sink.data(data)
-            case DescriptorsFollow():
-                attach_descriptors(self.channels[1], self.sink)
             case Taken(count=count):
                 self.source.taken(count)
             case _:
@@ -52,7 +48,7 @@ class Relay:
         return self.told
 
     def close(self) -> None:
-        for end in (self.source, self.sink, self.said, self.heard, self.kept, *self.channels):
+        for end in (self.source, self.sink, self.said, self.heard, self.kept):
             end.close()
 
 
@@ -102,28 +98,6 @@ async def test_a_passed_descriptor_ends_the_connection_and_is_closed(kind: int) 
         assert await asyncio.to_thread(outer.recv, 1) == b""
         with pytest.raises(OSError, match=r"Broken pipe|refused|not connected"):
             relay.said.send(b"x")
-    relay.close()
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.root
-async def test_a_local_relay_passes_descriptors_with_the_bytes_that_they_were_sent_with(kind: int) -> None:
-    relay = Relay(kind, is_local=True)
-    head, pipes = b"h" * 5000, [os.pipe() for _ in range(3)]
-    for _, writer in pipes:  # all are queued before the relay reads
-        relay.said.send(head)
-        socket.send_fds(relay.said, [b"body"], [writer])
-        os.close(writer)
-    for reader, _ in pipes:
-        heard = b""
-        while len(heard) < len(head):
-            heard += await asyncio.to_thread(relay.heard.recv, len(head) - len(heard))
-        data, (writer,), _, _ = await asyncio.to_thread(socket.recv_fds, relay.heard, 100, 2)
-        assert (heard, data) == (head, b"body")
-        os.write(writer, b"through")
-        os.close(writer)
-        with open(reader, "rb") as pipe:
-            assert await asyncio.to_thread(pipe.read) == b"through"  # ends only if the relay has kept no copy
     relay.close()
 
 

@@ -134,12 +134,11 @@ def test_an_unlisted_number_causes_a_recall(number):
 
 def test_a_32_bit_program_runs_only_at_home():
     assert verdict(filter_program([40], range(1000, 2000), stats=False), WRITE, 1, I386) == NOTIFY
-    assert verdict(filter_program([40], range(1000, 2000), stats=False, is_at_home=True), WRITE, 1, I386) == ALLOW
 
 
 def passed_with(mark, address=0):
     """The numbers of the calls that pass a filter which would intercept all."""
-    program = compile_filter([40], range(0), frozenset(), allows_i386=False, entries=lambda _: ("", RECALL))
+    program = compile_filter([40], range(0), frozenset(), entries=lambda _: ("", RECALL))
     return {number for number in TABLE if verdict(program, number, more=(0, 0, 0, 0, mark), address=address) == ALLOW}
 
 
