@@ -47,6 +47,11 @@ class Packet(NamedTuple):
         return self.protocol == TCP and self.flags & (SYN | ACK | RST) == SYN
 
     @property
+    def accepts(self) -> bool:
+        """Whether this is the answer to such a SYN."""
+        return self.protocol == TCP and self.flags & (SYN | ACK | RST) == SYN | ACK
+
+    @property
     def origin(self) -> Address:
         """The source address in the socket module's form."""
         return _text_of(self.source), self.source_port

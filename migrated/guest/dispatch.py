@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from migrated.guest.state import GuestState
 from migrated.relay.guest_table import GuestRelays
+from migrated.relay.messages import OutputConfirmed
 from migrated.resources.interface.guest_side import GuestSide
 from migrated.wire.messages import Capture, Delivery, LeaseGranted, Message, SendOn
 
@@ -86,5 +87,7 @@ class GuestDispatcher:
             kind.handle(message)
         if isinstance(message, GuestRelays.handles):
             self._guest.relays.handle(message)
+        elif isinstance(message, OutputConfirmed):
+            self._guest.outputs.confirmed(message)
         elif isinstance(message, LeaseGranted):
             self._on_lease(message)

@@ -35,6 +35,8 @@ async def report(event: JailEvent, guest: GuestState) -> int | None:
         case RootContinued():
             await link.send(BodyContinued())
         case RootExited() | RootKilled():
+            if isinstance(event, RootExited):
+                await guest.outputs.send_last()
             guest.relays.drain_all()
             guest.relays.return_shared_input(link.post, has_orphans=bool(event.others))
             ended = _ending(event)

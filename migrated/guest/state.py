@@ -30,7 +30,6 @@ from migrated.probe.progress import HelperWork, own_helpers, own_threads
 from migrated.probe.status import state_of
 from migrated.processors.on_host import GuestTracing
 from migrated.relay.guest_table import GuestRelays
-from migrated.relay.messages import Data
 from migrated.resources.interface.guest_side import Arrival, Departure, GuestSide, Severity
 from migrated.wire.fault_points import fault_point
 from migrated.wire.message_link import MessageLink
@@ -54,7 +53,7 @@ class GuestState:
         self.directory = directory
         self.images = directory / "images"
         self.root = root
-        self.relays = GuestRelays()
+        self.relays = GuestRelays(link, is_local_guest=spec.is_local_guest)
         self.started_jail: TreeJail | None = None
         self.started_events: JailEventQueue | None = None
         self.body = 0
@@ -72,6 +71,8 @@ class GuestState:
         self.watched_memory: list[Run] = []
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()
+        self.outputs = self.post_output = self.relays.outputs
+        self.cleanup.callback(self.outputs.close)
         self.work = HelperWork(lambda: [*self.helpers(), *own_threads()])
         """The progress of a dump or a restore."""
 
@@ -114,11 +115,6 @@ class GuestState:
                 if state_of(pid) not in "ZX":
                     found[innermost_id(pid)] = pid
         return found
-
-    def post_output(self, message: Message) -> None:
-        if isinstance(message, Data):
-            self.relays.report_peeked_reads()
-        self.link.post(message)
 
     def recall(
         self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None

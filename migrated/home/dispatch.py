@@ -25,6 +25,7 @@ from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
 from migrated.probe.maps import read_threads
 from migrated.probe.progress import STALL_S, Gauge, Stalled, unless_stalled
+from migrated.relay.messages import ConfirmOutput
 from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
@@ -88,6 +89,7 @@ class HomeDispatcher:
         for kind in home.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(home.relays.handles, home.relays.handle)
+        self._add((ConfirmOutput,), partial(home.relays.confirm, session.link))
         self._add(_BODY_EVENTS, home.events.put_nowait)
         self._add((BodyAsleep, BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
 

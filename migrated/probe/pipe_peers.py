@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterator
 
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
@@ -36,3 +37,10 @@ def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
             if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == keys[link].inode:
                 flags[keys[link].key].append((pid, open_flags(pid, number)))
     return flags
+
+
+def ends_elsewhere(pids: set[int], link: str) -> Iterator[int]:
+    """The open flags of each descriptor with this link in /proc, apart from those of `pids`."""
+    for _, (pid, number) in descriptors_elsewhere(pids, {link}):
+        with contextlib.suppress(OSError):  # closed meanwhile
+            yield open_flags(pid, number)

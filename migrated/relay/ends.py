@@ -10,12 +10,14 @@ from __future__ import annotations
 import asyncio
 import errno
 import fcntl
+import math
 import os
 import select
 from collections import deque
 from collections.abc import Callable
 
 from migrated.relay.messages import Broken, Data, EndOfInput, Taken
+from migrated.relay.output_order import OutputOrder
 from migrated.relay.reopen import read_nonblocking, reopen_nonblocking
 from migrated.wire.messages import Message
 
@@ -23,6 +25,8 @@ WINDOW_BYTES = 128 << 10
 """The window of a terminal."""
 BULK_WINDOW_BYTES = 256 << 10
 """The window of a pipe or socket."""
+WIDE_PIPE_BYTES = 256 << 10
+"""Up to this size a pipe is enlarged to keep output in order.  A return may need the rest of the usual 1 MiB."""
 _BULK_WRITE_BYTES = 32 << 10
 """Writes of this size are acknowledged together: an acknowledgement costs nearly as much as the data."""
 _READ_BYTES = 64 << 10
@@ -30,12 +34,17 @@ Post = Callable[[Message], None]
 
 
 class Source:
-    """Reads `fd` while the window is open and it is not paused.  Owns `fd`."""
+    """Reads `fd` while the window is open and it is not paused.  Owns `fd`.
+
+    If `post` is an OutputOrder, that decides when to read.
+    """
 
     def __init__(self, relay: int, fd: int, post: Post, *, terminal: bool = False, paused: bool = False) -> None:
         self.relay = relay
         self.fd = fd
         self._post = post
+        self._order = post if isinstance(post, OutputOrder) else None
+        self._was_full = False
         self._terminal = terminal
         self._window_bytes = WINDOW_BYTES if terminal else BULK_WINDOW_BYTES
         self._in_flight = 0
@@ -70,11 +79,25 @@ class Source:
         while not self.ended and self._read_once():
             pass
 
-    def catch_up(self) -> bool:
-        """Send the available data that the window admits.  Returns whether any data is unacknowledged."""
-        while self._may_read() and self._read_once():
-            pass
+    @property
+    def is_in_flight(self) -> bool:
+        """Whether data is unacknowledged."""
         return self._in_flight > 0
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the window is full, or has been since the descriptor was last emptied."""
+        return not self.ended and (self._was_full or self._in_flight >= self._window_bytes)
+
+    def send_next(self) -> None:
+        """Read once, and send that."""
+        self._readable()
+
+    def send_present(self) -> None:
+        """Like `drain`, for a running writer, which may write as fast as this reads."""
+        most_bytes = 0 if self.ended else self._in_flight + self._capacity_bytes()
+        while not (self._paused or self.ended) and self._in_flight < most_bytes and self._read_once():
+            pass
 
     def hang_up(self) -> None:
         """The destination has no reader left: stop reading."""
@@ -89,13 +112,23 @@ class Source:
         os.close(self.fd)
         self.fd = -1
 
+    def _capacity_bytes(self) -> int:
+        return BULK_WINDOW_BYTES  # more than the default buffer of a socket or terminal
+
     def _update(self) -> None:
         wanted = self._may_read()
-        if wanted and not self._watched:
-            self._loop.add_reader(self.fd, self._readable)
-        elif self._watched and not wanted:
-            self._loop.remove_reader(self.fd)
+        self._was_full |= self._in_flight >= self._window_bytes
+        if wanted == self._watched:
+            return
         self._watched = wanted
+        if self._order is None and wanted:
+            self._loop.add_reader(self.fd, self._readable)
+        elif self._order is None:
+            self._loop.remove_reader(self.fd)
+        elif wanted:
+            self._order.watch(self.fd, self)
+        else:
+            self._order.unwatch(self.fd)
 
     def _may_read(self) -> bool:
         return not (self._paused or self.ended) and self._in_flight < self._window_bytes
@@ -104,9 +137,12 @@ class Source:
         self._read_once()
 
     def _read_once(self) -> bool:
+        if self._order is not None:
+            self._order.note_read(self)
         try:
             data = self._read()
         except (BlockingIOError, InterruptedError):
+            self._was_full = False
             return False
         if data:
             self._deliver(data)
@@ -198,15 +234,17 @@ class Sink:
         self._empty.set()
         return rest
 
-    def widen(self) -> bool:
-        """Write the whole queue now, enlarging the pipe as needed.
+    def widen(self, most_bytes: float = math.inf) -> bool:
+        """Write the whole queue now, enlarging the pipe as needed, up to `most_bytes`.
 
         Returns False if the pipe cannot grow enough (/proc/sys/fs/pipe-max-size), or if it is a terminal.
         """
         self._writable()
         while self._buffer:
             try:
-                fcntl.fcntl(self.fd, fcntl.F_SETPIPE_SZ, 2 * fcntl.fcntl(self.fd, fcntl.F_GETPIPE_SZ))
+                if (size_bytes := 2 * fcntl.fcntl(self.fd, fcntl.F_GETPIPE_SZ)) > most_bytes:
+                    return False
+                fcntl.fcntl(self.fd, fcntl.F_SETPIPE_SZ, size_bytes)
             except OSError:
                 return False
             self._writable()

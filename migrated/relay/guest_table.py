@@ -18,7 +18,9 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Broken, Data, EndOfInput, InputAvailable, InputPeeked, Taken
+from migrated.relay.output_order import OutputOrder
 from migrated.relay.read_on_demand import SharedInput
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Message
 from omprotocol.timeouts import scaled
 
@@ -38,7 +40,9 @@ class GuestRelays:
 
     handles = (Data, Taken, InputAvailable, InputPeeked, EndOfInput, Broken)
 
-    def __init__(self) -> None:
+    def __init__(self, link: MessageLink, *, is_local_guest: bool) -> None:
+        self._link = link
+        self.outputs = OutputOrder(link, self._post_output, self._is_printed, asks_home=not is_local_guest)
         self.by_number: dict[int, GuestRelay] = {}
         self.acceptors: list[Acceptor] = []
         self.shared_input = SharedInput()
@@ -155,10 +159,14 @@ class GuestRelays:
             if relay.source is not None:
                 relay.source.drain()
 
-    def send_output(self) -> bool:
-        """Like `drain_output`, for a running body.  Returns whether home has yet to acknowledge any output."""
-        in_flight = [relay.source.catch_up() for relay in list(self) if relay.source is not None]
-        return any(in_flight)
+    def _post_output(self, message: Message) -> None:
+        if isinstance(message, Data):
+            self.report_peeked_reads()
+        self._link.post(message)
+
+    def _is_printed(self, source: object) -> bool:
+        """Whether this is the source of the terminal, or of standard output or error."""
+        return any(relay.source is source and relay.spec.is_printed for relay in self)
 
     def report_peeked_reads(self) -> None:
         """Tell home how much the body has read of the input that was copied ahead (see `peek_ahead`)."""

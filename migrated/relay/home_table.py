@@ -9,21 +9,26 @@ at home yet.
 from __future__ import annotations
 
 import asyncio
+import math
+import os
 from collections.abc import Callable, Container
 
 from migrated.core.recovery.treatment import Treatment
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fd_kinds import DescriptorKind
-from migrated.probe.pipe_peers import OtherEnds, flags_elsewhere
+from migrated.probe.pipe_peers import OtherEnds, ends_elsewhere, flags_elsewhere
 from migrated.probe.tree import Survey
 from migrated.relay import treatments
-from migrated.relay.ends import Post
+from migrated.relay.ends import WIDE_PIPE_BYTES, Post, Sink
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.messages import (
     Broken,
+    Confirmation,
+    ConfirmOutput,
     Data,
     EndOfInput,
     InputWanted,
+    OutputConfirmed,
     PeekedInputRead,
     Taken,
     TerminalInputFlushed,
@@ -31,9 +36,14 @@ from migrated.relay.messages import (
 )
 from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.socket_ends import SocketSource
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Message
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.reason import Reason
+from omprotocol.timeouts import scaled
+
+_WIDEN_AFTER_S = 0.5
+_RECALL_AFTER_S = scaled(3.0)
 
 
 class HomeRelays:
@@ -49,6 +59,8 @@ class HomeRelays:
         self.call_home: Callable[[], None] | None = None
         """Requests a recall of the process; None if a recall would not help."""
         self._has_recall_failed = False
+        self._confirming: asyncio.Task[None] | None = None
+        self._last_sink: Sink | None = None
         self.is_paused = False
 
     async def find_other_ends(self, found: Survey) -> None:
@@ -103,7 +115,7 @@ class HomeRelays:
             case Data(relay=number, data=data):
                 relay = self.find(number)
                 if relay is not None and relay.sink is not None:
-                    relay.sink.data(data)
+                    self._write(relay.sink, data)
                 elif relay is not None and relay.is_lent and relay.fd >= 0:
                     relay.take_back(data)
             case Taken(relay=number, count=count):
@@ -126,6 +138,13 @@ class HomeRelays:
                 relay = self.find(number)
                 if relay is not None and relay.source is not None and not relay.is_terminal:
                     relay.source.hang_up()
+
+    def _write(self, sink: Sink, data: bytes) -> None:
+        """Output for two relays can arrive without a confirmation in between, as when held output is passed on."""
+        last, self._last_sink = self._last_sink, sink
+        if last is not None and last is not sink and not last.is_written:
+            last.widen(WIDE_PIPE_BYTES)
+        sink.data(data)
 
     def treatment_from_body(self, message: Message) -> Treatment | Reason | None:
         """See `treatments.from_body`."""
@@ -151,9 +170,44 @@ class HomeRelays:
             return False
         return True
 
-    def widen(self) -> bool:
+    def confirm(self, link: MessageLink, request: ConfirmOutput) -> None:
+        """Answer now, or when the readers have made room.  A host waits for one such answer at a time.
+
+        The answer overtakes invalidations, which may need a directory that the job has locked.
+        """
+        if request.wanted is Confirmation.PACKETS or self.is_written:
+            link.post(OutputConfirmed(request.number), overtakes=True)
+        else:
+            self._stop_confirming()
+            self._confirming = asyncio.create_task(self._confirm_later(link, request.number), name="confirmation")
+
+    async def _confirm_later(self, link: MessageLink, number: int) -> None:
+        """A reader may itself be waiting for the action that is held back.  Only at home is that no deadlock."""
+        is_written = await self.written(_WIDEN_AFTER_S) or self.widen(WIDE_PIPE_BYTES)
+        while not (is_written or await self.written(_RECALL_AFTER_S)):
+            link.post(OutputConfirmed(number, is_stalled=True), overtakes=True)
+            self.widen_or_recall()
+        link.post(OutputConfirmed(number), overtakes=True)
+
+    def _stop_confirming(self) -> None:
+        if self._confirming is not None:
+            self._confirming.cancel()
+
+    def shows_delay(self, number: int) -> bool:
+        """Whether late output of this relay would show: others write to its pipe too, or its reader does not wait.
+
+        The first call for a relay may read the descriptors of every process.
+        """
+        if (relay := self.find(number)) is None:
+            return False
+        if relay.shows_delay is None:
+            ends = ends_elsewhere({os.getpid(), *relay.numbers}, relay.descriptor.target)
+            relay.shows_delay = any(flags & (os.O_ACCMODE | os.O_NONBLOCK) for flags in ends)
+        return relay.shows_delay
+
+    def widen(self, most_bytes: float = math.inf) -> bool:
         """Write all queued output now, enlarging the pipes as needed.  Returns False if some of it does not fit."""
-        fitted = [relay.sink.widen() for relay in self.relays if relay.sink is not None]
+        fitted = [relay.sink.widen(most_bytes) for relay in self.relays if relay.sink is not None]
         return all(fitted)
 
     def pause_input(self) -> None:
@@ -209,6 +263,7 @@ class HomeRelays:
 
     def detach(self, unread: dict[int, bytes]) -> None:
         """Close all sources and sinks.  `unread` input from the host is requeued, unless the next host has it."""
+        self._stop_confirming()
         for relay in self.relays:
             if relay.sink is not None:
                 relay.rest = relay.sink.unwritten()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import enum
+
 from migrated.linux.socket_options import Option
 from migrated.wire.messages import Captured, Delivery, Message, Section
 
@@ -106,6 +108,36 @@ class PipeResized(Message, tag="PipeResized"):
 
     relay: int
     size_bytes: int
+
+
+class Confirmation(enum.IntEnum):
+    """What home is to do with the body's earlier output before it answers."""
+
+    PACKETS = 0
+    """Give the real sockets the data that they accept, and acknowledge it."""
+    WRITTEN = 1
+    """Write the output of relays, unless it is held for a recovery point."""
+    COMMON = 2
+    """Write the held output too, if it is for a pipe in which other processes would notice the delay."""
+    RELEASED = 3
+    """Write all held output."""
+
+
+class ConfirmOutput(Message, tag="ConfirmOutput"):
+    """From the host: an action of the body waits for the OutputConfirmed with this number."""
+
+    is_effect = False
+    number: int
+    wanted: Confirmation
+
+
+class OutputConfirmed(Message, tag="OutputConfirmed"):
+    """From home.  `is_stalled`: a reader does not take the output, and the real answer follows later."""
+
+    is_effect = False
+    delivery = Delivery.URGENT
+    number: int
+    is_stalled: bool = False
 
 
 class SocketOptions(Section):

@@ -22,6 +22,9 @@ _PAGES = 16
 class PacketSource(Source):
     """A Source that reads a pipe page by page."""
 
+    def _capacity_bytes(self) -> int:
+        return size_of(self.fd)
+
     def _read(self) -> bytes:
         frames: list[bytes] = []
         if unread_bytes(self.fd) == size_of(self.fd):  # every page is full, so the boundaries are known

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 
-from migrated.mfs.protocol.sync_points import Synchronize, SyncScope
+from migrated.mfs.protocol.sync_points import AfterOutput, Guarded, Synchronize, SyncScope
 from migrated.wire.framing import unpack
 from migrated.wire.link import Link, LinkLost
 from migrated.wire.message_link import Handle, MessageLink
@@ -86,6 +86,9 @@ class JobLink(MessageLink):
 
     def serving_sync_points(self, scope: SyncScope, synchronize: Synchronize) -> AbstractContextManager[None]:
         return self._standing.serving_sync_points(scope, synchronize, self._job)
+
+    def guarding_output(self, readable: int, after: AfterOutput) -> AbstractContextManager[Callable[[Guarded], None]]:
+        return self._standing.guarding_output(readable, after, self._job)
 
     def pause_sync_points(self, *, is_paused: bool) -> None:
         self._standing.pause_sync_points(self._job, is_paused=is_paused or self.is_closed)

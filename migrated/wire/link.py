@@ -17,7 +17,7 @@ from typing import Any
 
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.sync_points import Synchronize, SyncScope
+from migrated.mfs.protocol.sync_points import AfterOutput, Guarded, Synchronize, SyncScope
 from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
@@ -159,6 +159,14 @@ class Link(MessageLink):
         if not isinstance(self._order, RequestOrder):
             return contextlib.nullcontext()
         return self._order.sync_points.serving(job, scope, synchronize)
+
+    def guarding_output(
+        self, readable: int, after: AfterOutput, job: int = 0
+    ) -> contextlib.AbstractContextManager[Callable[[Guarded], None]]:
+        """On a host: see `SyncPoints.guarding_output`."""
+        if not isinstance(self._order, RequestOrder):
+            return contextlib.nullcontext(lambda guarded: None)
+        return self._order.sync_points.guarding_output(job, readable, after)
 
     def pause_sync_points(self, job: int = 0, *, is_paused: bool) -> None:
         """On a host: see `SyncPoints.pause`."""

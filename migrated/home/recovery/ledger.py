@@ -27,7 +27,7 @@ from migrated.home.recovery.traffic import treatment_from_body, treatment_to_bod
 from migrated.linux.clock import now
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.relay.home_table import HomeRelays
-from migrated.relay.messages import Data
+from migrated.relay.messages import Confirmation, ConfirmOutput, Data, EndOfInput
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BodyAsleep, Message, UsageReport, WatchSleep
 from omprotocol.reason import NO_REASON, Reason
@@ -76,6 +76,7 @@ class PointLedger:
         self._relays = relays
         self._validity = PointValidity[RecoveryPoint](None if terms.is_on else WhyLost.RECOVERY_OFF())
         self._held = HeldOutput[_Held]()
+        self._held_relays: set[int] = set()
         self._hold_until_s = self._awake_s = self._asked_s = 0.0
         self._stay: _Stay | None = None
         self._pending: PendingPoint | None = None
@@ -307,11 +308,14 @@ class PointLedger:
 
     def intercepts(self, message: Message, deliver: Deliver) -> bool:
         """Look at a message from the host.  Returns True if it is not to be handled now; `deliver` does that later."""
-        if self._sealed is not None and message.is_effect:
+        releases = isinstance(message, ConfirmOutput) and self._must_release(message.wanted)
+        if self._sealed is not None and (message.is_effect or releases):
             self._sealed.append((deliver, message))
             return True
         if self._stay is None:
             return False
+        if releases:
+            self.void(WhyLost.VOID_OUTPUT())
         if isinstance(message, BodyAsleep) and self._held and self._pending is None:
             self._sleeps()
         treatment = treatment_from_body(message, self._relays)
@@ -328,6 +332,11 @@ class PointLedger:
         if treatment is not Treatment.HOLD or self.point is not None:  # steady output must not put off the next point
             self.void(_reason(treatment, WhyLost.VOID_OUTPUT))
         return False
+
+    def _must_release(self, wanted: Confirmation) -> bool:
+        if not self._held or wanted < Confirmation.COMMON:
+            return False
+        return wanted is Confirmation.RELEASED or any(map(self._relays.shows_delay, self._held_relays))
 
     def _sent(self, link: MessageLink, message: Message) -> None:
         if self._stay is None or self._stay.link is not link:
@@ -352,9 +361,12 @@ class PointLedger:
         if not (may_hold and self._held.add((deliver, message), size_bytes, now())):
             return False
         if len(self._held) == 1:
+            self._held_relays.clear()
             self.wanted.set()
             self._awake_s, self._hold_until_s = now(), now() + self.terms.hold_s
             self._watch_sleep()
+        if isinstance(message, Data | EndOfInput):
+            self._held_relays.add(message.relay)
         return True
 
     def _watch_sleep(self) -> None:

@@ -3,7 +3,9 @@
 A request waits for one of two things:
 
 * one for a directory's attributes, until the directory's invalidated names have expired (see expiring_names);
-* an unlock or a change of a name, at a sync point (see protocol/sync_points).
+* an unlock or a change, at a sync point (see protocol/sync_points).
+
+A request never passes because it has waited too long. It goes on waiting, or its job is recalled and repeats the call.
 
 A reply from home passes these steps, in this order:
 
@@ -36,11 +38,10 @@ from typing import Final, NamedTuple
 from migrated.core.file_locks import NONE
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.expiring_names import ExpiringNames
-from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.mfs.client.job_roots import JobRoots
+from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN, REPLY_HEADER
-from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES
+from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES, changes_something
 from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.sync_points import SyncPoints, SyncScope
@@ -49,18 +50,35 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 _PATIENCE_S: Final = scaled(10.0)
 _LOCKS: Final = frozenset({Opcode.SETLK, Opcode.SETLKW})
-GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, Opcode.FLUSH})
+_CHANGES: Final = frozenset(
+    {
+        Opcode.WRITE,
+        Opcode.SETATTR,
+        Opcode.OPEN,
+        Opcode.FALLOCATE,
+        Opcode.COPY_FILE_RANGE,
+        Opcode.COPY_FILE_RANGE_64,
+        Opcode.SETXATTR,
+        Opcode.REMOVEXATTR,
+    }
+)
+GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, *_CHANGES, Opcode.FLUSH})
 """The opcodes of the requests that `holds_request` must see."""
 _Write = Callable[[memoryview], None]
 
 
 class _Held(NamedTuple):
-    """`release` passes it on. `directory`: whose names it waits for, or 0 at a sync point of `job`."""
+    """`release` passes it on. `directory`: whose names it waits for, or 0 at a sync point of `job`.
+
+    `thread`: the caller, if its call can be repeated at home. `is_name`: it changes a name or a lock.
+    """
 
     release: Callable[[], None]
     until_s: float
     directory: int = 0
     job: int = 0
+    thread: int = 0
+    is_name: bool = False
     find_thread: Callable[[], int | None] = lambda: None
 
 
@@ -109,16 +127,14 @@ class OrderGate(PlainGate):
     True while it holds something. Then call `poll` often, and whenever the proxy's end of `points` is readable.
     """
 
-    def __init__(
-        self, fuse_fd: int, points: SyncPoints | None, jobs: JobNumbers | None, roots: JobRoots | None
-    ) -> None:
+    def __init__(self, fuse_fd: int, points: SyncPoints | None, jail: JailParts) -> None:
         self._dropper, self._compilers_dropper = BlockingNotifier(fuse_fd), BlockingNotifier(fuse_fd)
         self._notifier = BlockingNotifier(fuse_fd, after=self._dropper)
         super().__init__(self._notifier.tell)
         self.echoes = self._notifier.echoes
         """A socket that yields the requests which answer home's echoes."""
         self._names = ExpiringNames(fuse_fd, self._notifier)
-        self._points, self._jobs, self._roots = points, jobs, roots
+        self._points, self._jobs, self._roots, self._recalls = points, jail.jobs, jail.roots, jail.held
         self._crossed: set[int] = set()
         """The requests for attributes that were at home when the last invalidation of pages arrived."""
         self._held: dict[int, _Held] = {}
@@ -147,13 +163,22 @@ class OrderGate(PlainGate):
             return False
         if not (header := HEADER.unpack(request)).pid:  # the caller is outside the jail, and may be the shim's loop
             return False
-        scope = self._points.scope_of(job := self._job_of(request))
-        is_unlock = opcode == Opcode.FLUSH or (opcode in _LOCKS and LOCK_IN.unpack(request, HEADER_BYTES).type == NONE)
-        if not is_unlock and scope == SyncScope.LOCKS_AND_NAMES:
-            self._acquiring[header.unique] = job
-        if scope == SyncScope.NONE or not (is_unlock or (scope == SyncScope.LOCKS_AND_NAMES and opcode not in _LOCKS)):
+        if opcode == Opcode.OPEN and not changes_something(opcode, request[HEADER_BYTES:]):
             return False
-        return self._synchronizes(header.unique, job, partial(self.passed.append, bytes(request)), now)
+        if not self._points.is_served(job := self._job_of(request)):
+            return False
+        is_unlock = opcode == Opcode.FLUSH or (opcode in _LOCKS and LOCK_IN.unpack(request, HEADER_BYTES).type == NONE)
+        is_name = opcode not in _CHANGES
+        has_offset = is_name and self._points.scope_of(job) == SyncScope.LOCKS_AND_NAMES
+        if has_offset and not is_unlock:
+            self._acquiring[header.unique] = job
+        if not (
+            (has_offset and (is_unlock or opcode not in _LOCKS)) or self._points.may_have_output(job, is_name=is_name)
+        ):
+            return False
+        thread = 0 if is_unlock else header.pid  # a close cannot be repeated
+        release = partial(self.passed.append, bytes(request))
+        return self._synchronizes(header.unique, _Held(release, now + _PATIENCE_S, 0, job, thread, is_name))
 
     def pass_reply(self, opcode: int, unique: int, reply: memoryview, write: _Write, now: float) -> None:
         follows_drop = opcode in MAKES_OR_REMOVES_NAMES or unique in self._crossed
@@ -165,7 +190,9 @@ class OrderGate(PlainGate):
         if (
             job is None
             or REPLY_HEADER.unpack(reply).error
-            or not self._synchronizes(unique, job, partial(write, memoryview(bytes(reply))), now)
+            or not self._synchronizes(
+                unique, _Held(partial(write, memoryview(bytes(reply))), now + _PATIENCE_S, job=job)
+            )
         ):
             write(reply)
 
@@ -174,17 +201,37 @@ class OrderGate(PlainGate):
 
     def poll(self, now: float) -> None:
         """Pass on what waits no longer."""
-        answered = set() if self._points is None else set(self._points.answers())
+        for unique, is_stalled in () if self._points is None else self._points.answers():
+            if is_stalled:
+                self._recall(unique, b"change a file while its output was not read")
+            elif unique in self._held:
+                self._held.pop(unique).release()
         for unique, held in list(self._held.items()):
-            if held.directory:
-                is_due = self._are_names_out_of_the_way(held)
-            else:
-                is_due = unique in answered or (self._points is not None and not self._points.scope_of(held.job))
-            if not is_due and now >= held.until_s:
-                _log.warning("mfs.order_timed_out", extra={"waited_for": "names" if held.directory else "the link"})
-            elif not is_due:
-                continue
+            if self._are_names_out_of_the_way(held) if held.directory else not self._is_served(held.job):
+                self._held.pop(unique).release()
+            elif now >= held.until_s:
+                self._time_out(unique, held, now)
+
+    def _is_served(self, job: int) -> bool:
+        return self._points is not None and self._points.is_served(job)
+
+    def _time_out(self, unique: int, held: _Held, now: float) -> None:
+        """A wait for the link lasts as long as any other request to home: until the lease ends the job."""
+        _log.warning("mfs.order_timed_out", extra={"waited_for": "names" if held.directory else "the link"})
+        self._held[unique] = held._replace(until_s=now + _PATIENCE_S)
+        if not held.directory:
+            is_waiting = self._synchronizes(unique, self._held[unique])
+        else:
+            is_waiting = self._recall(unique, b"use a directory whose names its host could not bring up to date")
+        if not is_waiting:  # the shim has ended, or the caller is no job
             self._held.pop(unique).release()
+
+    def _recall(self, unique: int, action: bytes) -> bool:
+        if self._recalls is None or unique not in self._held or not self._held[unique].thread:
+            return False
+        self._acquiring.pop(unique, None)
+        self._recalls.hold(unique, self._held.pop(unique).thread, action)
+        return True
 
     def abandon(self) -> list[int]:
         uniques = [*self._held, *(HEADER.unpack(request).unique for request in self.passed)]
@@ -208,7 +255,7 @@ class OrderGate(PlainGate):
 
     def _holds_for_names(self, directory: int, request: memoryview, now: float) -> bool:
         header = HEADER.unpack(request)
-        held = _Held(partial(self.passed.append, bytes(request)), now + _PATIENCE_S, directory)
+        held = _Held(partial(self.passed.append, bytes(request)), now + _PATIENCE_S, directory, thread=header.pid)
         if self._roots is not None and header.pid:
             held = held._replace(find_thread=partial(self._roots.find_thread, header.pid, self._job_of(request)))
         self._held[header.unique] = held
@@ -221,9 +268,9 @@ class OrderGate(PlainGate):
             self._names.distrust(held.directory)  # so that the next walk asks again
         return must_pass
 
-    def _synchronizes(self, unique: int, job: int, release: Callable[[], None], now: float) -> bool:
-        if is_asked := self._points is not None and self._points.ask(unique, job):
-            self._held[unique] = _Held(release, now + _PATIENCE_S, job=job)
+    def _synchronizes(self, unique: int, held: _Held) -> bool:
+        if is_asked := self._points is not None and self._points.ask(unique, held.job, is_name=held.is_name):
+            self._held[unique] = held
         return is_asked
 
     def _job_of(self, request: memoryview) -> int:

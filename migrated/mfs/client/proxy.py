@@ -77,7 +77,7 @@ def run_proxy(
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
         flushes = order if isinstance(order, RequestOrder) else None
-        gate = OrderGate(fuse_fd, None if flushes is None else flushes.sync_points, jail.jobs, jail.roots)
+        gate = OrderGate(fuse_fd, None if flushes is None else flushes.sync_points, jail)
         modes: dict[int, ProxyMode] = {} if flushes is None else {Extension.LATE_WRITES: StandingMode(jail.jobs)}
         if modes and jail.jobs is not None and jail.held is not None:
             modes[Extension.NO_OPENS] = CompilerMode(jail.jobs, jail.held, gate)

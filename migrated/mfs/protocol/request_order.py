@@ -43,7 +43,7 @@ class RequestOrder(Order):
     @property
     def for_proxy(self) -> set[int]:
         """The descriptors that the proxy needs."""
-        return {self.tell, self.asked, self._queue.fileno(), self.sync_points.proxys_end.fileno()}
+        return {self.tell, self.asked, self._queue.fileno(), *self.sync_points.for_proxy}
 
     def poll(self) -> None:
         """In the shim: request a flush if a write or a RELEASE may be outstanding.

@@ -35,7 +35,7 @@ class GuestExchange:
     def serving(self, *, shares_offsets: bool) -> Iterator[None]:
         """Meanwhile, the job's locks are sync points, and if it `shares_offsets` also its changes of names."""
         self._shares_offsets = shares_offsets
-        scope = SyncScope.LOCKS_AND_NAMES if shares_offsets else SyncScope.UNLOCKS
+        scope = SyncScope.LOCKS_AND_NAMES if shares_offsets else SyncScope.NONE
         try:
             with self._guest.link.serving_sync_points(scope, self._synchronize):
                 yield
@@ -49,8 +49,7 @@ class GuestExchange:
             go_on()
 
     def _synchronize(self, go_on: Callable[[], None]) -> None:
-        is_output_in_flight = self._guest.relays.send_output()
-        if self._guest.link.is_closed or not (self._shares_offsets or is_output_in_flight):
+        if self._guest.link.is_closed or not self._shares_offsets:
             go_on()
             return
         self._number += 1

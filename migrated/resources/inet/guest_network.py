@@ -14,10 +14,12 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 
 from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, only_acknowledges, parse, target_of
+from migrated.linux.poll import readable
 from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.sockets.inet_diag import LISTENS, InetSocket, inet_sockets
 from migrated.probe.sockets.pending_connects import has_transient_socket
 from migrated.probe.sockets.state import CONNECTING
+from migrated.relay.output_order import OutputOrder
 from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
 from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.resources.inet.messages import (
@@ -42,7 +44,7 @@ from omprotocol.rhythm import BEAT_S
 from omprotocol.timeouts import scaled
 
 _INSIDE_MAX = 4096
-_BATCH = 64
+_BATCH, _QUEUED_MAX = 64, 1024
 _FRAME_BYTES = 10 + 65535
 _BUSY_S = 0.002
 _ANY = ("0.0.0.0", "::")
@@ -58,16 +60,21 @@ _OPEN = {1, 8}
 
 
 class GuestNetwork:
-    """The network of one guest.  It forwards nothing until `configure` has been called."""
+    """The network of one guest.  It forwards nothing until `configure` has been called.
 
-    def __init__(self, link: MessageLink, idle: IdleWatch | None = None) -> None:
+    It is the `Tunnel` of `outputs`.
+    """
+
+    def __init__(self, link: MessageLink, outputs: OutputOrder, idle: IdleWatch | None = None) -> None:
+        self._outputs = outputs
+        self.is_in_flight = self.has_backlog = False
         self._idle = idle or IdleWatch()
         self._network: BodyNetwork | None = None
         self._shortcuts = Shortcuts()
         self._link = link
         self._own: set[bytes] = set()
         self._shared: set[tuple[int, str, int]] = set()
-        self._has_sent = self._is_sending = False
+        self._has_sent = self._is_sending = self._is_acknowledgement = False
         self._inside: dict[Direction, None] = {}
         self._silenced: set[Direction] = set()
         """Of the stopped body's unfinished connects to itself: their packets are dropped."""
@@ -104,7 +111,8 @@ class GuestNetwork:
         unread, self._unread = self._unread, []
         for frame in unread:
             self.frame(frame)
-        self._loop.add_reader(self._network.tunnel, self._read)
+        self._outputs.tunnel = self
+        self._outputs.watch(self._network.tunnel, self)
         self.report_ports()
         self._polling = self._loop.create_task(self._poll_ports(), name="bound ports")
 
@@ -123,7 +131,7 @@ class GuestNetwork:
         if self._network is None:
             return
         self._is_forwarding = False
-        self._loop.remove_reader(self._network.tunnel)
+        self._outputs.unwatch(self._network.tunnel)
         for timer in (self._polling, self._waiting):
             if timer is not None:
                 timer.cancel()
@@ -234,10 +242,18 @@ class GuestNetwork:
             await pull_from_closed(pids, senders)
 
     def from_home(self, frame: bytes) -> None:
-        """Deliver a packet from home.  A client there may have the addresses of an earlier connection of the body."""
-        if self._inside and (packet := parse(frame)) is not None and packet.opens:
+        """Deliver a packet from home.  A client there may have the addresses of an earlier connection of the body.
+
+        The data that an acknowledgement releases is older than any other output that waits, and so is sent at once.
+        """
+        packet = parse(frame)
+        if self._inside and packet is not None and packet.opens:
             self._set_inside(packet, is_inside=False)
+        is_ack = packet is not None and packet.protocol == TCP and (packet.accepts or only_acknowledges(packet, frame))
+        is_empty = is_ack and self._network is not None and not readable([self._network.tunnel], 0)
         self.frame(frame)
+        if is_empty and self._is_forwarding:
+            self.send_next()
 
     def frame(self, frame: bytes) -> None:
         """Deliver a packet to the body.  It is dropped if the queue is full, as on any network."""
@@ -327,15 +343,37 @@ class GuestNetwork:
             await self._idle.next_poll(BEAT_S)
             self.report_ports()
 
-    def _read(self) -> None:
+    def send_next(self) -> None:
+        """Forward a batch of the body's packets, unless the link is full."""
         assert self._network is not None
         if self._link.is_full:
-            self._loop.remove_reader(self._network.tunnel)
-            self._waiting = self._loop.call_later(_BUSY_S, self._loop.add_reader, self._network.tunnel, self._read)
-            return
-        for _ in range(_BATCH):
-            if not self._read_one():
-                return
+            self.has_backlog = True
+            self._outputs.note_read(self)
+            self._outputs.unwatch(self._network.tunnel)
+            if self._waiting is not None:
+                self._waiting.cancel()
+            self._waiting = self._loop.call_later(_BUSY_S, self._outputs.watch, self._network.tunnel, self)
+        elif not self.send_first():
+            self._read(_BATCH)
+
+    def send_first(self) -> bool:
+        """Forward one packet.  Returns whether that was a mere acknowledgement."""
+        self._outputs.note_read(self)
+        self._is_acknowledgement = False
+        return self._is_forwarding and self._read_one() and self._is_acknowledgement
+
+    def send_present(self) -> None:
+        """Forward the packets that are waiting."""
+        self._read(_QUEUED_MAX)
+
+    def note_asked(self) -> None:
+        """Home is being asked about the data so far."""
+        self.is_in_flight = False
+
+    def _read(self, count: int) -> None:
+        if self._is_forwarding:
+            self._outputs.note_read(self)
+            self.has_backlog = all(self._read_one() for _ in range(count))
 
     def _read_one(self) -> bool:
         """Forward one frame from the body.  Returns False if there is none."""
@@ -357,9 +395,11 @@ class GuestNetwork:
         if packet.opens if packet.protocol == TCP else not self._is_bound(packet.source_port):
             self.report_ports()  # home may still hold the port of a socket that the body has just closed
         self._has_sent = True
+        self._is_acknowledgement = packet.protocol == TCP and only_acknowledges(packet, frame)
+        self.is_in_flight |= not self._is_acknowledgement
         self._is_sending = True
         try:
-            self._link.post(Frame(data=frame))
+            self._outputs(Frame(data=frame))
         finally:
             self._is_sending = False
         return True

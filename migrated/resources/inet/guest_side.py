@@ -42,7 +42,8 @@ class GuestInet(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._network = guest.cleanup.enter_context(contextlib.closing(GuestNetwork(guest.link, guest.idle)))
+        self._network = GuestNetwork(guest.link, guest.outputs, guest.idle)
+        guest.cleanup.callback(self._network.close)
         self._ports = BindEmulator(self._network)
         self.emulators.append(self._ports)
         self._configured: Awaitable[None] | None = None

@@ -199,6 +199,17 @@ class HomeNetwork:
         else:
             self._ports.send(packet, payload(packet, frame))
 
+    def pass_output(self) -> None:
+        """Give the real sockets all of the body's data that they accept now, and acknowledge it to the host."""
+        if self._namespace is None or self._is_held:
+            return
+        for target, proxy in list(self._listeners.items()):
+            for _ in range(len(proxy.expected)):
+                self._body_connected(target, proxy)
+        for stream in list(self._streams):
+            stream.pass_output()
+        self._namespace.flush()
+
     def bound(self, sockets: list[BoundSocket]) -> None:
         """Make home's bound ports match the body's listening and UDP `sockets`."""
         self._ports.update(sockets)

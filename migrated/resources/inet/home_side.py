@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterator
 
 from migrated.linux.ipv6 import has_ipv6
+from migrated.relay.messages import Confirmation, ConfirmOutput
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.inherited import take_sockets
@@ -39,7 +40,16 @@ _NEXT_ATTEMPT_S = 2.0
 
 
 class HomeInet(HomeSide):
-    handles = (Frame, PortsBound, SocketInputWanted, NotAccepted, ChoosePort, CheckPort, SharedConnectionClosed)
+    handles = (
+        Frame,
+        PortsBound,
+        SocketInputWanted,
+        NotAccepted,
+        ChoosePort,
+        CheckPort,
+        SharedConnectionClosed,
+        ConfirmOutput,
+    )
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -88,6 +98,8 @@ class HomeInet(HomeSide):
         match message:
             case Frame(data=data):
                 self._network.frame(data)
+            case ConfirmOutput(wanted=Confirmation.PACKETS):
+                self._network.pass_output()
             case PortsBound(sockets=sockets):
                 self._network.bound(sockets)
             case SocketInputWanted():

@@ -61,6 +61,11 @@ class OneWaySplice:
         if not self._ended:
             self._watch_source(True)
 
+    def catch_up(self) -> None:
+        """Forward now what the sink accepts."""
+        while self._is_reading and readable([self._source], 0):
+            self._read()
+
     def put_in_front(self, data: bytes, *, has_ended: bool) -> None:
         """Preload `data`, before the first read.  With `has_ended`, end of file follows it."""
         self._waiting, self._ended = data, has_ended
@@ -222,6 +227,12 @@ class SplicedConnection:
         """Forward in both directions."""
         self._outward.resume()
         self._inward.resume()
+
+    def pass_output(self) -> None:
+        """Forward the body's output now.  Its host may hold back more until that is acknowledged."""
+        self._outward.catch_up()
+        if not self.ended:
+            self.inner.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
     def leave(self) -> None:
         """The body has closed a shared socket: end after its output, and leave the real connection as it is."""

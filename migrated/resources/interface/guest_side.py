@@ -20,7 +20,9 @@ from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.idle_watch import IdleWatch
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.tracee import Tracee
+from migrated.relay.ends import Post
 from migrated.relay.guest_table import GuestRelays
+from migrated.relay.output_order import OutputOrder
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Message, Prepare
 from omprotocol.known_programs import UNKNOWN, ProgramProfile
@@ -62,8 +64,13 @@ class Guest(Protocol):
     ) -> None:
         """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone."""
 
-    def post_output(self, message: Message) -> None:
-        """Send a relay's message to home."""
+    @property
+    def outputs(self) -> OutputOrder:
+        """Keeps the body's later actions behind its output."""
+
+    @property
+    def post_output(self) -> Post:
+        """Sends a relay's message to home.  A source that is given it is read in order with the other outputs."""
 
 
 @dataclass

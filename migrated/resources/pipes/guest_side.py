@@ -41,6 +41,7 @@ class GuestPipes(GuestSide):
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
 
     def at_barrier(self, arrival: Arrival) -> None:
+        self.guest.outputs.serve(self.guest.cleanup)
         restore_packets(arrival.prepare.section(PacketPipes).packet_pipes, arrival.host_pids)
         for spec in arrival.prepare.relays:
             if spec.kind == "fifo":

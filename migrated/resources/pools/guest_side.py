@@ -130,6 +130,7 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
         for pipe in self._pipes.values():
             pipe.report_reads(call.tid)
         if operation is Operation.POST:
+            await self.guest.outputs.packets_passed()
             self.guest.relays.drain_output()
         sleeper = call.tid, Operation.WAIT if operation is Operation.LAST_TRY else operation
         self._sleepers[number][sleeper] = call.words[2]

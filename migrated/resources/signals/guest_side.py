@@ -7,8 +7,10 @@ or for all processes, takes both paths.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
@@ -101,8 +103,17 @@ class GuestSignals(GuestSide):
                 return
         self._number += 1
         self._pending[self._number] = request
-        self.guest.relays.send_output()
-        self.guest.link.post(SendSignal(self._number, request.sender, (real, effective), request.target, signo, info))
+        message = SendSignal(self._number, request.sender, (real, effective), request.target, signo, info)
+        self.guest.outputs.after(partial(self._post, self._number, message), partial(self._send_at_home, self._number))
+
+    def _post(self, number: int, message: SendSignal) -> None:
+        if number in self._pending:
+            self.guest.link.post(message)
+
+    def _send_at_home(self, number: int) -> None:
+        with contextlib.suppress(KeyError, ProcessGone):  # the sender has been killed
+            action = "send a signal while its output was not read"
+            self.guest.recall(self._listener, self._pending.pop(number).call, Cause.SYSTEM_CALL, action)
 
     def _handle_during_restore(self, call: InterceptedCall, sender: int) -> None:
         """Handle a call made during CRIU's restore.  `sender` is the caller's PID in the jail.

@@ -81,7 +81,7 @@ def test_a_job_is_recovered_if_its_host_crashes_before_confirming_the_move(
     rare: FaultLab, is_silent_first: bool
 ) -> None:
     recovered, lost = losses(rare.home)
-    with Chain(rare.home, "unconfirmed") as chain:
+    with Chain(rare.home, "unconfirmed", "silent") as chain:
         with held(rare.host, "guest-running") as reached:
             mover = Mover(rare.home, chain.process, 2)
             shim = reached()

@@ -7,9 +7,8 @@ import sys
 import pytest
 
 from omlab.node import DAEMON_LOG
-from tests.e2e.conftest import FIRST_POINTS_ONLY
+from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, migrate, start
 from tests.e2e.order import crossing_daemon
-from tests.e2e.order.program.looks import OUTPUT
 from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play, play_on_tour
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.disks import cover_tmp
@@ -26,7 +25,6 @@ FIXED_GAMES = [
     Game("flag file", "home and moved", "ext4", ("crossing checks + invalidations",) * 24),  # a read overtakes a drop
 ]
 KNOWN_DIFFERENCES = {
-    *((channel, OUTPUT) for channel in ("pipe", "FIFO", "unix socket", "TCP socket")),
     ("flag file", "inherited offset"),
     ("flag file", "end of an open file"),
 }
@@ -60,3 +58,36 @@ def test_the_next_player_sees_the_last_change(lab, game):
 @pytest.mark.parametrize("channel", ["flock", "pipe", slow("semaphore"), slow("mkdir")])
 def test_the_rule_holds_while_the_players_move(lab, channel):
     assert [wrong for wrong in play_on_tour(lab, channel, laps=3) if (channel, wrong[0]) not in KNOWN_DIFFERENCES] == []
+
+
+@pytest.mark.parametrize(
+    ("output", "turn", "block_bytes"),
+    [
+        ("pipe", "name", 100),
+        ("pipe", "contents", 100),
+        slow("pipe", "time", 100),
+        ("pipe", "pipe", 200_000),  # more than the pipe at home holds
+        slow("pipe", "name", 200_000),
+        ("TCP", "pipe", 200_000),
+        ("TCP", "name", 100),
+        slow("UDP", "pipe", 100),
+    ],
+)
+def test_output_is_there_when_the_turn_is(lab, output, turn, block_bytes):
+    said = lab.nodes[1].run([PYTHON, "-S", "/tmp/order/outputs.py", output, turn, str(block_bytes)], user="om").stdout
+    assert said == "0 incomplete, on node 2\n"
+
+
+@pytest.mark.slow
+def test_a_job_whose_output_is_not_read_changes_its_file_at_home(lab):
+    """At home the second thread is not held up by the first."""
+    flood = "threading.Thread(target=os.write, args=(1, bytes(1 << 23))).start(); time.sleep(0.2)"
+    changes = "[(os.mkdir(f'/tmp/stalled{n}'), time.sleep(0.1)) for n in range(2)]"
+    code = f"import os, threading, time; print('ready', flush=True); input(); {flood}; {changes}"
+    home = lab.nodes[1]
+    with start(home, PYTHON, "-c", code, user="om") as job:
+        migrate(home, job, 2)
+        job.stdin.write(b"\n")
+        home.wait_for(home.path_of("/tmp/stalled1").exists, "the directory")
+        assert home.path_of(f"/run/openmosix/hpc/pid/{job.pid}/where").read_text() == "0\n"
+        assert job.stdout.read() == bytes(1 << 23)

@@ -21,7 +21,8 @@ from tests.support.placed_lab import SHELL, PlacedLab, placed_lab, processes_nam
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SLEEP = ": > waits; until test -e go; do sleep 0.05; done"
-COMPUTE = ": > waits; until test -e go; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; done"
+BUSY = "until test -e go; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; done"
+COMPUTE = f": > waits; {BUSY}"
 
 
 @pytest.fixture(scope="module", params=shared_out("xfs", RECOVERABLE))
@@ -107,7 +108,7 @@ def cut_off(lab: PlacedLab) -> Iterator[None]:
 
 
 def test_files_input_and_output_are_those_of_one_run(lab: PlacedLab) -> None:
-    script = f"read a; echo $a >> log; mv old new; rm gone; echo out $a; {COMPUTE}; read b; echo $b; exit 7"
+    script = f"read a; echo $a >> log; mv old new; rm gone; : > waits; echo out $a; {BUSY}; read b; echo $b; exit 7"
     with placed(lab, script, "echo 0 > log; echo old > old; echo > gone", input_=b"one\n") as job:
         job.until_explained("It would repeat")
         lab.home.wait_for(lambda: any(lab.home.path_of("/run/openmosix/away").iterdir()), "the usual deputy")
@@ -149,9 +150,10 @@ def test_a_jobserver_gets_its_token_back(lab: PlacedLab) -> None:
     lab.wait_until_placing()
     directory = Path(tempfile.mkdtemp(dir=lab.home.path_of("/tmp")))
     directory.chmod(0o777)
+    (directory / "take").write_text("vec($in, 0, 1) = 1; select $in, undef, undef, undef; sysread STDIN, $_, 1; print")
     (directory / "job").write_text(
         "ends=${MAKEFLAGS##*auth=}; ends=${ends%% *}\n"
-        f"eval 'token=$(dd bs=1 count=1 status=none <&'${{ends%,*}}')'; {SLEEP}; eval 'printf $token >&'${{ends#*,}}\n"
+        f"eval 'token=$(perl take <&'${{ends%,*}}')'; {SLEEP}; eval 'printf $token >&'${{ends#*,}}\n"
     )
     (directory / "Makefile").write_text(f"all:\n\t+@echo $$$$; read line; exec {SHELL} job\n")
     style = ["--jobserver-style=pipe"] * ("--jobserver-style" in lab.home.run(["make", "--help"]).stdout)

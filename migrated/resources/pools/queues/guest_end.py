@@ -91,6 +91,7 @@ class GuestQueues(PendingSyscalls):
         for pipe in self._pipes.values():
             pipe.report_reads(asked.thread)
         if asked.operation is QueueOperation.PUT:
+            await self._guest.outputs.packets_passed()
             self._guest.relays.drain_output()
         self._sleepers[asked.relay][asked.thread] = lock_address
         arrived = self._results[asked.thread] = asyncio.get_running_loop().create_future()

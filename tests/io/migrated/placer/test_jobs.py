@@ -85,7 +85,7 @@ async def test_a_recall_needs_neither_a_daemon_nor_a_writable_journal() -> None:
 
 async def test_the_held_output_of_a_killed_job_is_written() -> None:
     async with placer_rig(recovery=RecoveryTerms(hold_s=600.0)) as rig:
-        job = await rig.place("echo said; : > busy; while :; do :; done")
+        job = await rig.place(": > busy; echo said; while :; do :; done")
         await job.until_file("busy")
         async with asyncio.timeout(LIMIT_S):
             while (await job.status()).cpu_s < 0.2:  # its output has arrived before this report

@@ -55,9 +55,12 @@ async def test_a_terminal_that_only_collects_output_gets_no_notice_and_no_line_t
         os.set_blocking(master.fileno(), False)
         redirect = f"> {os.ttyname(slave.fileno())}" + " 2>&1" * takes_errors
         async with placer_rig() as rig:
-            script = "echo one; n=0; until [ -e go ]; do [ $((n += 1)) != 200 ] || : > waits; done; echo two"
+            script = ": > waits; echo one; until [ -e go ]; do :; done; echo two"
             job = await rig.place(script, redirect=redirect)
             await job.until_file("waits")
+            async with asyncio.timeout(LIMIT_S):
+                while (await job.status()).cpu_s < 0.2:  # its output has arrived before this report
+                    await asyncio.sleep(0.05)
             await rig.lose_host()
             await until(lambda: not job.is_placed)
             (job.directory / "go").touch()

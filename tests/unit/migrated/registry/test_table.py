@@ -68,6 +68,7 @@ def test_a_message_for_home_is_an_effect_unless_it_is_known_to_be_none():
         message.__struct_config__.tag for kind in RESOURCES for message in kind.home.handles if not message.is_effect
     }
     assert harmless == {
+        "ConfirmOutput",
         "Named",
         "FreezePending",
         "InputAsked",
