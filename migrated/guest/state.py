@@ -53,7 +53,7 @@ class GuestState:
         self.directory = directory
         self.images = directory / "images"
         self.root = root
-        self.relays = GuestRelays(link, is_local_guest=spec.is_local_guest)
+        self.relays = GuestRelays(link)
         self.started_jail: TreeJail | None = None
         self.started_events: JailEventQueue | None = None
         self.body = 0

@@ -40,9 +40,9 @@ class GuestRelays:
 
     handles = (Data, Taken, InputAvailable, InputPeeked, EndOfInput, Broken)
 
-    def __init__(self, link: MessageLink, *, is_local_guest: bool) -> None:
+    def __init__(self, link: MessageLink) -> None:
         self._link = link
-        self.outputs = OutputOrder(link, self._post_output, self._is_printed, asks_home=not is_local_guest)
+        self.outputs = OutputOrder(link, self._post_output, self._is_printed)
         self.by_number: dict[int, GuestRelay] = {}
         self.acceptors: list[Acceptor] = []
         self.shared_input = SharedInput()

@@ -54,8 +54,7 @@ class Tunnel(Output, Protocol):
 class OutputOrder:
     """The outputs of one body.  Calling it sends a message of an output; a Source that is given it is read by it.
 
-    `is_printed`: whether an output is standard output or error, which rarely passes a turn.  `asks_home`: false for
-    a local guest.
+    `is_printed`: whether an output is standard output or error, which rarely passes a turn.
     """
 
     def __init__(
@@ -63,11 +62,9 @@ class OutputOrder:
         link: MessageLink,
         post: Callable[[Message], None],
         is_printed: Callable[[Output], bool],
-        *,
-        asks_home: bool,
     ) -> None:
         self.tunnel: Tunnel | None = None
-        self._link, self._post, self._is_printed, self._asks_home = link, post, is_printed, asks_home
+        self._link, self._post, self._is_printed = link, post, is_printed
         self._epoll = select.epoll()
         self._watched: dict[int, Output] = {}
         self._unwritten: set[Output] = set()
@@ -273,8 +270,6 @@ class OutputOrder:
 
     async def _ask(self, wanted: Confirmation) -> None:
         """Waits as long as the guest lives, which its lease limits."""
-        if not self._asks_home:
-            return
         number = next(self._numbers)
         self._asked[number] = asked = asyncio.get_running_loop().create_future()
         try:
