@@ -81,6 +81,7 @@ def parser() -> CommandParser:
     saving.add_argument(
         "--every", metavar="DURATION", help="the time between two saves, such as 600 or 10m; 1h by default"
     )
+    saving.add_argument("--own-tmpdir", action="store_true", help="give it a TMPDIR that --force can roll back")
     saving.add_argument("--restart", metavar="FILE", help="resume from a checkpoint, if that is exact")
     saving.add_argument(
         "--force", action="store_true", help="restart even if the job has run on, and roll its files back"
@@ -142,7 +143,13 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if options.checkpoint is not None:
         from moscmd.checkpoints.options import save_own_program
 
-        save_own_program(options.program, options.checkpoint, options.every_s, as_json=options.as_json)
+        save_own_program(
+            options.program,
+            options.checkpoint,
+            options.every_s,
+            has_own_tmpdir=options.has_own_tmpdir,
+            as_json=options.as_json,
+        )
     if options.is_mpi:
         os.environ.update(tcp_variables(options.program, os.environ))
     if not options.has_io_uring:

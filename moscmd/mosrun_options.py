@@ -22,7 +22,7 @@ MAX_LISTED = 4096
 LONG_OPTIONS = (
     "--wide", "--checkpoint", "--every", "--restart", "--force", "--new-input", "--put-back", "--leave-missing",
     "--inspect", "--list", "--json", "--node", "--mpi", "--no-io-uring", "--portable", "--no-recovery",
-    "--inexact-recovery", "--help", "--version",
+    "--inexact-recovery", "--own-tmpdir", "--help", "--version",
 )  # fmt: skip
 _OPTIONS = re.compile(r"[hHFlLkcCiInNsSfeErRzZ]+|[dDtT][0-9]+")
 _RANGE = re.compile(r"(?:[0-9]+|0[xX][0-9a-fA-F]+)-(?:[0-9]*|0[xX][0-9a-fA-F]+)")
@@ -55,6 +55,7 @@ class Wishes:
     may_be_inexact: bool = False
     checkpoint: str | None = None
     every_s: int | None = None
+    has_own_tmpdir: bool = False
     as_json: bool = False
 
     @property
@@ -87,6 +88,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.is_portable = True
         elif word == "--wide":
             result.is_wide = True
+        elif word == "--own-tmpdir":
+            result.has_own_tmpdir = True
         elif word == "--json":
             result.as_json = True
         elif word in ("--checkpoint", "--every"):
@@ -142,8 +145,9 @@ def parse_wishes(arguments: list[str]) -> Wishes:
     result.program = arguments[position:]
     if not result.program:
         raise usage("no program is named")
-    if (result.every_s is not None or result.as_json) and result.checkpoint is None:
-        raise usage(f"{'--json' if result.as_json else '--every'} needs --checkpoint")
+    given = {"--json": result.as_json, "--every": result.every_s is not None, "--own-tmpdir": result.has_own_tmpdir}
+    if result.checkpoint is None and any(given.values()):
+        raise usage(f"{next(filter(given.get, given))} needs --checkpoint")
     if takes_argv0:
         if len(result.program) < 2:
             raise usage("-z needs the program and its argv[0]")

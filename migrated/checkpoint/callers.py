@@ -15,9 +15,10 @@ from collections.abc import Iterator
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.maps import read_status
 from migrated.probe.status import confining_label, read_facts
-from migrated.ptrace.capabilities import credentials_of
-from migrated.ptrace.sandboxes import is_process_confined
+from migrated.ptrace.capabilities import credentials_of, read_thread_credentials
+from migrated.ptrace.sandboxes import denies_write_execute, is_process_confined
 from migrated.ptrace.short_transfers import stopped_transparently
+from migrated.ptrace.tracee import Tracee
 from migrated.wire.requests import CallerSocket
 from omprotocol.errors import MosixError
 
@@ -33,8 +34,8 @@ def checked_caller(caller: CallerSocket) -> Iterator[socket.socket]:
     """
     _refuse_if(_restriction(caller) or ("is being traced" if read_facts(caller.pid).tracer_pid else ""))
     _refuse_if("is confined by Landlock" if is_process_confined(caller.pid) else "")
-    with stopped_transparently(caller.pid):
-        _refuse_if(_restriction(caller))
+    with stopped_transparently(caller.pid) as main:
+        _refuse_if(_restriction(caller) or _hidden_restriction(main))
         client_socket = socket.socket(fileno=copy_descriptor(caller.pid, caller.fd))
         maker = _PEER.unpack(client_socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
         if maker != (caller.pid, caller.uid, caller.gid):
@@ -66,6 +67,17 @@ def _restriction(caller: CallerSocket) -> str:
     if not all(_shares(pid, name) for name in ("root", *namespaces)):
         return "is in a container or a chroot"
     return ""
+
+
+def _hidden_restriction(main: Tracee) -> str:
+    """What only the caller itself can be asked for."""
+    if denies_write_execute(main):
+        return "is confined by PR_SET_MDWE"
+    main.prepare()
+    try:
+        return "has secure bits set" if read_thread_credentials(main).securebits else ""
+    finally:
+        main.put_back()
 
 
 def _filters(pid: int) -> int:

@@ -43,7 +43,7 @@ def sandbox_reason(outsider_for: OutsiderFor, pids: Sequence[int], freezer: Free
     try:
         if any(one.dispatches_calls() for one in threads):  # first, since an injected call would be dispatched too
             return Why.USER_DISPATCH()
-        if any(_denies_write_execute(main) for main, *_ in tree.values()):
+        if any(denies_write_execute(main) for main, *_ in tree.values()):
             return Why.MDWE()
         if any(_locks_future_memory(main) for main, *_ in tree.values()):
             return Why.LOCKS_FUTURE_MEMORY()
@@ -105,7 +105,8 @@ def _start_outsider(uid: int, gid: int) -> subprocess.Popen[bytes]:
     return subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, user=uid, group=gid, extra_groups=[], env={})
 
 
-def _denies_write_execute(main: Tracee) -> bool:
+def denies_write_execute(main: Tracee) -> bool:
+    """Whether the process of this stopped thread has PR_SET_MDWE.  Raises ProcessGone, OSError."""
     main.prepare()
     try:
         return bool(main.call(Call.PRCTL, _PR_GET_MDWE))

@@ -20,7 +20,7 @@ from omprotocol.checkpoint_claim import CheckpointClaim, is_checkpoint
 from omprotocol.checkpoint_list import is_discarded, protection_notice
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
-from omprotocol.job_mark import CHECKPOINTED_VARIABLE
+from omprotocol.job_mark import CHECKPOINT_ID_VARIABLE, CHECKPOINTED_VARIABLE
 from omprotocol.printable_text import shell_word
 from omprotocol.process_rows import user_name
 
@@ -32,15 +32,13 @@ _FATES = {
     "finished": "it has finished since",
 }
 _IF_MISSING = {"--put-back": "put-back", "--leave-missing": "leave"}
-_OWN_TMPDIR = (
-    "the job has its own TMPDIR, {}, so other programs do not see its temporary files or the locks on them. To share "
-    "them, set TMPDIR to a common folder first, or put `env TMPDIR=/tmp` before the program."
-)
 _SHOWN_COMMAND_MAX = 80
 _ADVICE = "To protect the whole pipeline, loop or script, give it to mosrun: mosrun --checkpoint {} sh -c {}"
 
 
-def save_own_program(program: list[str], path: str, every_s: int | None, *, as_json: bool) -> None:
+def save_own_program(
+    program: list[str], path: str, every_s: int | None, *, has_own_tmpdir: bool, as_json: bool
+) -> None:
     """Have the program that this process is about to execute saved periodically.  Raises MosixError."""
     real_path, outcome = os.path.realpath(path), f"The program was not started with {path}"
     with _as_refusal(outcome):
@@ -57,11 +55,9 @@ def save_own_program(program: list[str], path: str, every_s: int | None, *, as_j
             text = f"{path} exists, and the program was not started: go on with --restart, or remove the file."
             raise MosixError("exists", text, EXIT_OWN_FAULT)
         with _as_refusal(outcome):
-            tmpdir = make_tmpdir()
+            tmpdir = make_tmpdir() if has_own_tmpdir else ""
         on_failure.pop_all()
-    if tmpdir and os.isatty(2) and not as_json:
-        warn(_OWN_TMPDIR.format(tmpdir))
-    os.environ[CHECKPOINTED_VARIABLE] = "1"
+    os.environ |= {CHECKPOINTED_VARIABLE: "1", CHECKPOINT_ID_VARIABLE: os.urandom(8).hex()}
     name, advice = os.path.basename(program[0]), _advice(path, program)
     job = ProtectedJob(os.getpid(), name, real_path, every_s or DEFAULT_EVERY_S, tmpdir, advice, as_json)
     start_saver(job, os.pidfd_open(job.pid), claim)

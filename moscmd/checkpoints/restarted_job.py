@@ -116,6 +116,8 @@ class RestartedJob:
                 self._progress.show(message["progress"])
             elif "saver" in message:
                 self.saver = message["saver"]
+            elif "redirected" in message:
+                _silence(message["redirected"])
             elif "notice" in message:
                 self._notices.append(message["notice"])
 
@@ -130,6 +132,13 @@ class RestartedJob:
                     os.killpg(os.getpgid(self.pid), info.si_signo)
                 if info.si_signo == signal.SIGTSTP:
                     os.kill(os.getpid(), signal.SIGSTOP)
+
+
+def _silence(fds: list[int]) -> None:
+    """These descriptors lead to output files of the job, which must get no message of the command."""
+    with open(os.devnull, "wb") as null:
+        for fd in fds:
+            os.dup2(null.fileno(), fd)
 
 
 def _lock(fd: int) -> None:

@@ -1,4 +1,4 @@
-"""The TMPDIR of a job of `mosrun --checkpoint`: a folder that outlasts a reboot, and holds only that job's files."""
+"""The TMPDIR of a job of `mosrun --own-tmpdir`: a folder that outlasts a reboot, and holds only that job's files."""
 
 from __future__ import annotations
 
@@ -13,12 +13,7 @@ from omprotocol.temporary_tree import FOLDER_PREFIX, LASTING_PLACE
 
 
 def make_tmpdir() -> str:
-    """Set TMPDIR to a new folder, and return it.  Raises OSError.
-
-    Returns "" if the user has chosen a TMPDIR: the calling script may exchange files with the job there.
-    """
-    if os.path.normpath(os.environ.get("TMPDIR") or "/tmp") != "/tmp":
-        return ""
+    """Set TMPDIR to a new folder, and return it.  Raises OSError."""
     place, directory = Path(LASTING_PLACE).resolve(), os.getcwd()
     if not os.access(place, os.W_OK) or (directory != "/" and place.is_relative_to(directory)):
         place = Path("/tmp").resolve()  # a restart puts it back

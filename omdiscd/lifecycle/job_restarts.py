@@ -16,6 +16,7 @@ import time
 from msgspec.structs import replace
 
 from migrated.linux.systemd_scopes import has_systemd
+from omdiscd.lifecycle.locked_accounts import lock_reason
 from omdiscd.migration.checkpoint_jobs import JobList, ListedJob
 from omprotocol.checkpoint_list import PROBLEM_MAX
 
@@ -71,8 +72,11 @@ class _Restart:
             elif self._look.poll():
                 self._wait_for_file()
             elif self._look.returncode == 0 and may_start:
-                self.command = _start_detached(_restart_command(self._job))
-        except (OSError, KeyError) as error:  # a directory service may not know the user yet
+                if why := lock_reason(self.uid):
+                    self._tell(f"It was not restarted: {why}.", is_due=False)
+                else:
+                    self.command = _start_detached(_restart_command(self._job))
+        except (OSError, KeyError, subprocess.TimeoutExpired) as error:  # a directory service may not know the user yet
             self._fail(str(error))
 
     def _wait_for_file(self) -> None:

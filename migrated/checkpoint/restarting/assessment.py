@@ -6,7 +6,7 @@ import contextlib
 import itertools
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 
 from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of
@@ -34,7 +34,7 @@ class RestartAssessment:
 
     `grown`: output files that are to be cut back.  `rewritten`: those that are to be replaced by their copies.
     `outdated`: mapped files in place of which the job gets their copies.  `later_journals`: journals of databases that
-    are to be set aside.
+    are to be set aside.  `emptied`: output files that the shell has emptied for the restart, and that get their copies.
     """
 
     temporary: TemporaryPlan
@@ -44,6 +44,7 @@ class RestartAssessment:
     differences: list[str] = field(default_factory=list)
     grown: list[SavedFile] = field(default_factory=list)
     rewritten: list[SavedFile] = field(default_factory=list)
+    emptied: list[SavedFile] = field(default_factory=list)
     outdated: list[SavedFile] = field(default_factory=list)
     later_journals: list[str] = field(default_factory=list)
 
@@ -53,8 +54,13 @@ class RestartAssessment:
         return _naming("these temporary files are missing, and may not be its own", self.temporary.unexplained)
 
 
-def assess(checkpoint: CheckpointFile, *, leaves_missing: bool = False) -> RestartAssessment:
-    """Reads the job's files.  The caller checks `running_reason` itself, which depends on its namespaces."""
+def assess(
+    checkpoint: CheckpointFile, redirected: Container[str] = (), *, leaves_missing: bool = False
+) -> RestartAssessment:
+    """Reads the job's files.  The caller checks `running_reason` itself, which depends on its namespaces.
+
+    `redirected`: the job's outputs that are also the standard output or error of the restart.
+    """
     job, result = checkpoint.job, RestartAssessment(TemporaryPlan(checkpoint, leaves_missing=leaves_missing))
     _judge_surroundings(checkpoint, result)
     result.obstacles += [*_machine_obstacles(job), *_directory_obstacles(job, result)]
@@ -65,6 +71,8 @@ def assess(checkpoint: CheckpointFile, *, leaves_missing: bool = False) -> Resta
             _compare(file, result, has_ended=checkpoint.fate is JobFate.ENDED)
         except OSError as error:
             result.obstacles.append(f"{file.path} cannot be opened ({error.strerror})")
+    result.emptied = [one for one in result.rewritten if one.path in redirected and not os.path.getsize(one.path)]
+    result.rewritten = [one for one in result.rewritten if one not in result.emptied]
     _judge_inodes(checkpoint, result)
     journals = _later_journals(checkpoint, [*result.grown, *result.rewritten])
     result.later_journals = [path for path in journals if path not in result.temporary.surplus]

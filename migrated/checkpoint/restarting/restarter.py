@@ -1,13 +1,14 @@
 """The restarter: the user's process that restarts a job, and then stays as its parent.
 
 It talks to `mosrun --restart` over a SEQPACKET socket, in JSON.  It gets the options, with descriptors for the standard
-streams and the checkpoint.  It sends `progress`, `notice`, `saver`, and then either `error`, or `started` with the
-job's name and a pidfd, and at last its wait `status`.
+streams and the checkpoint.  It sends `progress`, `notice`, `saver`, `redirected`, and then either `error`, or
+`started` with the job's name and a pidfd, and at last its wait `status`.
 """
 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import json
 import os
 import resource
@@ -15,7 +16,7 @@ import select
 import signal
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import partial
 from io import BufferedIOBase
 from typing import Any, Final
@@ -32,6 +33,7 @@ from migrated.checkpoint.restarting.restore import restore_job
 from migrated.checkpoint.restarting.set_back import OutputFiles
 from migrated.checkpoint.restarting.stand_in_files import StandInFiles
 from migrated.inplace.restore_threads import ID_CHOOSER
+from migrated.probe.other_holders import identity
 from omprotocol.errors import MosixError
 from omprotocol.temporary_tree import LASTING_PLACE
 
@@ -108,7 +110,10 @@ def _restart(
 ) -> SavedJob:
     command.tell(progress={"phase": "check"})
     checkpoint = read_checkpoint(source, checks_pages=False)
-    assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input, if_missing=if_missing)
+    redirected = _redirected(checkpoint, streams)
+    assessment = _permitted(
+        checkpoint, redirected.values(), is_forced=is_forced, has_new_input=has_new_input, if_missing=if_missing
+    )
     if os.getpid() != 1 and is_any_taken(checkpoint.job.ids):  # the checks take long, and a boot starts many processes
         raise MosixError("id-taken", "one of its process ids has just been taken; try again")
     show_first_start(checkpoint.surroundings.began_s or checkpoint.job.started_s)
@@ -139,7 +144,23 @@ def _restart(
     for notice in _notices(checkpoint.job, assessment, temporary_aside.path):
         command.tell(notice=notice)
     command.tell(saver=asdict(checkpoint.surroundings.saver))
+    command.tell(redirected=list(redirected))
     return checkpoint.job
+
+
+def _redirected(checkpoint: CheckpointFile, streams: list[int]) -> dict[int, str]:
+    """The job's outputs that are the command's too, as after a repeated `>log`, by descriptor.
+
+    These descriptors append from now on, since their offset of 0 lies in what the job has written.
+    """
+    outputs = {identity(file.path): file.path for file in checkpoint.files if file.is_output}
+    found = {}
+    for number in (1, 2):
+        status = os.fstat(fd := streams[number])
+        if path := outputs.get((status.st_dev, status.st_ino)):
+            fcntl.fcntl(fd, fcntl.F_SETFL, fcntl.fcntl(fd, fcntl.F_GETFL) | os.O_APPEND)
+            found[number] = path
+    return found
 
 
 def _notices(job: SavedJob, assessment: RestartAssessment, aside: str) -> Iterator[str]:
@@ -159,14 +180,14 @@ def _notices(job: SavedJob, assessment: RestartAssessment, aside: str) -> Iterat
 
 
 def _permitted(
-    checkpoint: CheckpointFile, *, is_forced: bool, has_new_input: bool, if_missing: str
+    checkpoint: CheckpointFile, redirected: Container[str], *, is_forced: bool, has_new_input: bool, if_missing: str
 ) -> RestartAssessment:
     if why := owner_reason(checkpoint.source.fileno(), checkpoint.job):
         raise MosixError("permission", why)
-    assessment = assess(checkpoint, leaves_missing=if_missing == "leave")
+    assessment = assess(checkpoint, redirected, leaves_missing=if_missing == "leave")
     if is_forced and assessment.questions and not (if_missing or assessment.doubts or assessment.temporary.is_rebooted):
         # --force can mean nothing else here.
-        if_missing, assessment = "leave", assess(checkpoint, leaves_missing=True)
+        if_missing, assessment = "leave", assess(checkpoint, redirected, leaves_missing=True)
     if assessment.obstacles:
         raise MosixError("not-restarted", few(assessment.obstacles))
     clauses, advice = [], []

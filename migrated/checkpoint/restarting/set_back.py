@@ -18,7 +18,7 @@ class OutputFiles:
     """The steps are `create_missing`, `set_aside` and `set_back`.  Before the last, `undo` removes all that is new."""
 
     def __init__(self, checkpoint: CheckpointFile, assessment: RestartAssessment, folder: AsideFolder) -> None:
-        self._checkpoint, self._grown = checkpoint, assessment.grown
+        self._checkpoint, self._grown, self._emptied = checkpoint, assessment.grown, assessment.emptied
         self._missing = [one for one in assessment.rewritten if not os.path.exists(one.path)]
         self._changed = [one for one in assessment.rewritten if one not in self._missing]
         self._folder, self._journals = folder, assessment.later_journals
@@ -65,6 +65,7 @@ class OutputFiles:
             os.truncate(file.path, file.size)
         for file in self._changed:
             self.notices.append(f"{file.path} is set back; its later contents are in {self._aside[file.path]}.")
+        for file in (*self._changed, *self._emptied):
             self._fill(file, os.open(file.path, os.O_WRONLY))
 
     def undo(self) -> None:

@@ -23,10 +23,12 @@ from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.fd_state import is_same_open_file
+from omprotocol.job_mark import CHECKPOINT_ID_VARIABLE
 from omprotocol.printable_text import printable
 
 _STREAMS = {0: "its standard input", 1: "its standard output", 2: "its standard error"}
 _ERRORS = 2
+_ID = f"{CHECKPOINT_ID_VARIABLE}=".encode()
 
 
 def outside_sharing(
@@ -38,8 +40,11 @@ def outside_sharing(
     `tmpdir`: the TMPDIR that only this job has, or "".
     """
     search = _Search(root, ignored, known_logs)
-    if tmpdir:
-        search.add_orphan(tmpdir)
+    marks = {os.fsencode(f"TMPDIR={tmpdir}")} if tmpdir else set()
+    with contextlib.suppress(OSError):  # it has ended
+        marks |= {entry for entry in read_proc(root, "environ").split(b"\0") if entry.startswith(_ID)}
+    if marks:
+        search.add_orphan(marks)
     return search.result
 
 
@@ -59,13 +64,12 @@ class _Search:
                 self._judge_stream(pid, entry, link)
         self._judge_memory()
 
-    def add_orphan(self, tmpdir: str) -> None:
-        """A process that the job has left in the background is no longer its descendant, but still has its TMPDIR."""
-        variable = os.fsencode(f"TMPDIR={tmpdir}")
+    def add_orphan(self, marks: set[bytes]) -> None:
+        """A process that the job has left in the background is no longer its descendant, but has its environment."""
         for pid in all_pids():
             with contextlib.suppress(OSError):  # it has ended
                 is_users = os.stat(f"/proc/{pid}").st_uid == self._root.uid
-                has_variable = is_users and variable in read_proc(pid, "environ").split(b"\0")
+                has_variable = is_users and not marks.isdisjoint(read_proc(pid, "environ").split(b"\0"))
                 if has_variable and is_outside(pid, self._pids) and (other := self._outsider(pid)):
                     self.result.hazards.append(f"it has started the detached {_name(other)}")
                     return

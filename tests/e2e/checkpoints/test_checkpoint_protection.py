@@ -7,6 +7,7 @@ import itertools
 import json
 import re
 import signal
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -20,6 +21,7 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 MOSRUN = "mosrun", "--checkpoint", "saved"
+WITH_TMPDIR = *MOSRUN, "--own-tmpdir"
 UNTIL_GO = "until [ -e go-20 ]; do sleep 0.2; done"
 WAIT = f"echo waiting 20; {UNTIL_GO}"
 TERMINAL = """
@@ -78,17 +80,17 @@ def reboot(desk: Desk, *removed: str) -> None:
 
 
 def test_a_job_keeps_its_temporary_files_and_does_not_find_them_in_its_directory(desk: Desk) -> None:
-    said = desk.run(*MOSRUN, "sh", "-c", "echo 1 >$TMPDIR/a.csv; echo $TMPDIR/a.csv; find . -name '*.csv'").stdout
+    said = desk.run(*WITH_TMPDIR, "sh", "-c", "echo 1 >$TMPDIR/a.csv; echo $TMPDIR/a.csv; find . -name '*.csv'").stdout
     (result,) = said.split()
     until_clean(desk)
     assert desk.node.path_of(result).read_text() == "1\n"
 
 
 def test_an_empty_tmpdir_is_removed_unless_a_process_is_left_to_use_it(desk: Desk) -> None:
-    unused = desk.run(*MOSRUN, "printenv", "TMPDIR").stdout.strip()
+    unused = desk.run(*WITH_TMPDIR, "printenv", "TMPDIR").stdout.strip()
     until_clean(desk)
     assert not desk.node.path_of(unused).exists()
-    desk.start(*MOSRUN, "sh", "-c", f"({WAIT}; mktemp; echo status $?) >log 2>&1 &", until="").wait()
+    desk.start(*WITH_TMPDIR, "sh", "-c", f"({WAIT}; mktemp; echo status $?) >log 2>&1 &", until="").wait()
     until_clean(desk)
     desk.allow(20)
     until_said(desk, "log", "status 0")
@@ -157,7 +159,7 @@ def test_a_forced_restart_sets_the_tmpdir_back(desk: Desk) -> None:
         f"seq 0 19 >$TMPDIR/a; seq 40 59 >$TMPDIR/b; {WAIT}; seq 20 39 >>$TMPDIR/a; mkdir $TMPDIR/new; "
         "cat $TMPDIR/? >out; rm $TMPDIR/b; [ -e go-40 ] || kill -KILL $$; exit 7"
     )
-    job = desk.start(*MOSRUN, "sh", "-ec", script)
+    job = desk.start(*WITH_TMPDIR, "sh", "-ec", script)
     desk.save(job.pid, "checkpoint")
     desk.run("kill", "-KILL", str(desk.saver()))
     desk.allow(20)
@@ -195,14 +197,29 @@ def test_the_user_decides_about_a_file_that_is_gone_from_a_common_tmpdir(
     assert desk.output().split() == [str(row) for row in range(first_row, 60)]
 
 
-def test_a_terminal_is_told_of_the_jobs_own_tmpdir_and_how_to_share_one(desk: Desk) -> None:
-    on_terminal = PYTHON, "-c", "import pty, sys; pty.spawn(sys.argv[1:])"
-    said = desk.run(*on_terminal, *MOSRUN, "env", "TMPDIR=/tmp", "mktemp", "-u").stdout
-    assert re.search(r"its own TMPDIR, /var/tmp/mosrun-.*`env TMPDIR=/tmp`.*\s/tmp/tmp\.", said)
-    until_clean(desk)
-    assert "TMPDIR" not in desk.run(*on_terminal, "env", f"TMPDIR={desk.directory}", *MOSRUN, "true").stdout
-    until_clean(desk)
-    assert "TMPDIR" not in desk.run(*MOSRUN, "true").stderr
+def test_a_lock_in_the_temporary_folder_excludes_other_programs(desk: Desk) -> None:
+    lock = f"${{TMPDIR:-/tmp}}/{desk.path.name}.lock"
+    desk.start(*MOSRUN, "sh", "-c", f"exec 9>{lock}; flock 9; {WAIT}")
+    desk.run("sh", "-c", f"flock -n {lock} true", status=1)
+
+
+@pytest.mark.parametrize("first", [">log", ">>log 2>&1"])
+def test_a_repeated_redirection_loses_nothing_of_the_log(desk: Desk, first: str) -> None:
+    script = f"exec 3>&1 {first}; seq 0 19; echo waiting 20 >&3; exec 3>&-; {UNTIL_GO}; seq 20 59; exit 7"
+    desk.end(desk.start("sh", "-c", script))
+    desk.allow(20)
+    desk.run("sh", "-c", "exec mosrun --restart saved --json >log 2>&1", status=7)
+    assert text(desk, "log") == ALL_LINES
+
+
+@pytest.mark.parametrize(("why", "call"), [("PR_SET_MDWE", "65, 1"), ("secure bits", "8, 1")])
+def test_a_restart_frees_no_caller_of_its_restrictions(desk: Desk, why: str, call: str) -> None:
+    confined = (
+        "import ctypes, sys; from moscmd import mosrun; "
+        f"assert not ctypes.CDLL(None).prctl({call}, 0, 0, 0); sys.exit(mosrun.main(['--restart', 'saved']))"
+    )
+    desk.end(desk.start("sh", "-c", WAIT))
+    assert why in desk.run(sys.executable, "-c", confined, status=REFUSED).stderr
 
 
 def test_a_temporary_file_beyond_the_limit_is_named_and_its_loss_needs_force(desk: Desk) -> None:

@@ -60,3 +60,24 @@ def test_a_boot_first_restarts_the_job_that_was_saved_last(tmp_path, monkeypatch
         )
         job_restarts.restart_all(listed, listed.read())
     assert (tmp_path / "log").read_text().splitlines() == ["begin b", "end b", "begin a", "end a"]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("password", "last_day", "problem"),
+    [("!$y$j9T$a$b", "", "password is locked"), ("$y$j9T$a$b", "1", "account has expired"), ("!", "99999", "")],
+)
+def test_a_boot_restarts_no_job_of_a_locked_account(tmp_path, monkeypatch, password, last_day, problem):
+    (getent := tmp_path / "getent").write_text(f"#!/bin/sh\necho 'root:{password}:19000:0:99999:7::{last_day}:'")
+    getent.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    (sample,), listed = JobList(TESTS / "samples/checkpoints/e5507c1e").read(), JobList(tmp_path)
+    listed.store(replace(sample, uid=0, path=str(getent)))
+    monkeypatch.setattr(job_restarts, "_restart_command", lambda _: ["rm", *tmp_path.glob("checkpoints/*")])
+    with contextlib.ExitStack() as children:
+        monkeypatch.setattr(
+            job_restarts, "_start_detached", lambda argv: children.enter_context(subprocess.Popen(argv))
+        )
+        job_restarts.restart_all(listed, listed.read())
+    expected = [(False, f"It was not restarted: its user's {problem}.")] if problem else []
+    assert [(job.is_due, job.problem) for job in listed.read()] == expected
