@@ -1,4 +1,4 @@
-"""The rules by which a jail's filter also intercepts every call that starts a process.  Pure."""
+"""The rules by which a jail's filter also intercepts each new process, thread, process group and session.  Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import functools
 from typing import Final
 
 from migrated.core.syscall_filter import Entries
-from migrated.core.syscall_rules import ByArgument, Rule
+from migrated.core.syscall_rules import Rule
 from migrated.core.syscall_table import EMULATED, numbers_of
 
 FORKS: Final = numbers_of("fork vfork clone clone3")
@@ -19,8 +19,6 @@ def intercepting_forks(entries: Entries) -> Entries:
 
     def entry_for(number: int) -> tuple[str, Rule]:
         name, rule = entries(number)
-        if name == "clone":
-            return name, ByArgument(0, {(0,): EMULATED}, rule, mask=CLONE_THREAD)
-        return name, EMULATED if name in ("fork", "vfork") else rule
+        return name, EMULATED if name in ("fork", "vfork", "clone", "setpgid", "setsid") else rule
 
     return entry_for

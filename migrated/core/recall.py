@@ -32,6 +32,8 @@ class Cause(enum.StrEnum):
     """Of a placed job only."""
     WORKERS = "workers"
     """Of a placed job only.  No call waits."""
+    NO_PID = "no-pid"
+    """A child has got another PID than its deputy.  No call waits."""
     ORPHANS = "orphans"
     """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
     EXECUTED = "executed"
@@ -90,6 +92,7 @@ RULES: Final = {
     Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
     Cause.WORKERS: RecallRule("it ran several busy processes at once", RUNS_AWAY, is_optional=True),
+    Cause.NO_PID: RecallRule("one of its children had no PID at home", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
     Cause.EXECUTED: RecallRule("another process executed {name}, which it had written", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),

@@ -19,6 +19,7 @@ from migrated.daemon.cleanup import sweep_away
 from migrated.daemon.daemon_interface import LocalNode, home_spec
 from migrated.daemon.outdated_shims import is_outdated, unmark
 from migrated.daemon.recovery import recover
+from migrated.deputy.forked_records import read_forked
 from migrated.deputy.process_lock import is_free
 from migrated.home.journal import Journal, Record
 from migrated.home.outcome_query import ask_node
@@ -119,7 +120,14 @@ class HomeShims:
     def root_of(self, pid: int) -> int:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
         entries = list(self._away.values())  # a survey calls this in a thread
-        return next((entry.pid for entry in entries if pid in entry.members and pid in entry.living()), pid)
+        roots = (entry.pid for entry in entries if pid in entry.members and pid in entry.living())
+        if (root := next(roots, pid)) == pid and self._work_dir(pid).exists():  # it has the lock of a deputy
+            return next((entry.pid for entry in entries if pid in self.forked(entry.pid)), pid)
+        return root
+
+    def forked(self, root: int) -> tuple[int, ...]:
+        """Return the PIDs of the children that this job, moved or placed, has forked on a host."""
+        return tuple(read_forked(self._work_dir(root)))
 
     def add_moves(self, facts: ProcessStatus, moves: int) -> None:
         """Count moves that no home shim has made."""

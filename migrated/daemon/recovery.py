@@ -17,6 +17,7 @@ from pathlib import Path
 from migrated.core.commit_states import Recovery, recovery
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
+from migrated.deputy.forked_records import read_forked
 from migrated.deputy.process_lock import LOCK_NAME, ProcessLock
 from migrated.home.journal import Ending, Journal, Record
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
@@ -42,7 +43,7 @@ def recover(record: Record, journal: Journal, work_dir: Path) -> str:
     lock = ProcessLock.take(work_dir, record.pid, _LOCK_TIMEOUT_S)
     try:
         had_effect = lock.had_effect
-        done = _recover_locked(record, had_effect)
+        done = _recover_locked(record, had_effect, read_forked(work_dir))
         journal.remove(record.pid)
     finally:
         clear_work_dir(work_dir)
@@ -66,11 +67,11 @@ def _is_body_lost(record: Record, had_effect: bool) -> bool:
     return action in _LOST or (action is Recovery.ASK_GUEST and had_effect)
 
 
-def _recover_locked(record: Record, had_effect: bool) -> str:
+def _recover_locked(record: Record, had_effect: bool, forked: dict[int, int]) -> str:
     pidfd = _open_pidfd(record.pid, record.start_ticks, record.boot_id)
     action = recovery(record.state)
     if _is_body_lost(record, had_effect):
-        _kill_descendants(record)
+        _kill_descendants(record.members | forked, record.boot_id)
     if pidfd is None:
         _release(record)
         return "it had ended"
@@ -92,10 +93,10 @@ def _recover_locked(record: Record, had_effect: bool) -> str:
         os.close(pidfd)
 
 
-def _kill_descendants(record: Record) -> None:
+def _kill_descendants(members: dict[int, int], boot: str) -> None:
     """Kill the deputies of the descendants, whose bodies are lost too."""
-    for pid, start_ticks in record.members.items():
-        pidfd = _open_pidfd(pid, start_ticks, record.boot_id)
+    for pid, start_ticks in members.items():
+        pidfd = _open_pidfd(pid, start_ticks, boot)
         if pidfd is not None:
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(pidfd, signal.SIGKILL)

@@ -114,6 +114,10 @@ class MigrationService:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
         return self._homes.root_of(pid)
 
+    def forked(self, root: int) -> tuple[int, ...]:
+        """Return the PIDs of the children that this job has forked on a host."""
+        return self._homes.forked(root)
+
     def reasons(self, pid: int) -> list[Reason]:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
         return reasons_at_home(pid) if self.without_shim([pid]) else []

@@ -1,4 +1,4 @@
-"""The proxy child: one process at home that receives group signals for all children forked on the host.
+"""The proxy child: one process at home that receives group signals for all children that have no deputy.
 
 `kill %1` or a hangup must reach those children too, but a deputy cannot tell whether a signal was sent to it or to its
 process group. It therefore gets a child in the same group, with no memory or files of its own. The child never runs:

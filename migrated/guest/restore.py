@@ -6,8 +6,10 @@ import asyncio
 
 from migrated.core.reasons.staying import Why
 from migrated.core.rseq_area import NO_FLAGS
+from migrated.core.x86 import Call
 from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.body import BodyMaker
+from migrated.guest.forks import GuestForks
 from migrated.guest.migrate_in import next_order
 from migrated.guest.spec import jail_spec
 from migrated.guest.state import GuestState
@@ -57,7 +59,8 @@ class CriuBodyMaker(BodyMaker):
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         prepare, needs = arrival.prepare, arrival.needs
         needs.adjusting = needs_adjusting(prepare) or prepare.is_traced or self._defers
-        return [resource.guest(self._guest, arrival) for resource in RESOURCES]
+        sides = [resource.guest(self._guest, arrival) for resource in RESOURCES]
+        return [*sides, GuestForks(self._guest, arrival, self._guest.call_table(Call.CLONE)[1])]
 
     def start_jail(self, arrival: Arrival) -> Jail:
         guest, root, needs = self._guest, self._guest.root, arrival.needs

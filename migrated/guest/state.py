@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.syscall_table import entry_for
 from migrated.guest.descendants import GuestDescendants
+from migrated.guest.id_counter import JailCounter
 from migrated.guest.recall_causes import CallTable
 from migrated.guest.recalls import GuestRecalls
 from migrated.guest.root import GuestRoot
@@ -87,6 +89,11 @@ class GuestState:
         assert self.started_events is not None
         return self.started_events
 
+    @functools.cached_property
+    def counter(self) -> JailCounter:
+        """The id counter of the jail."""
+        return JailCounter(self.jail, self.events)
+
     async def expect(self, event: type[JailEvent]) -> None:
         """Wait for the jail's next event, which must be this one.  Raises MosixError."""
         await self.events.expect(event)
@@ -161,6 +168,8 @@ class GuestState:
 
     async def frozen(self) -> None:
         """Tell the resource kinds that the state of the frozen tree is about to be read.  `reattach` undoes this."""
+        for report in self.descendants.gone_reports():  # the next host would not know of them
+            self.link.post(report)
         for kind in self.kinds:
             await kind.frozen()
 

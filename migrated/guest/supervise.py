@@ -27,11 +27,9 @@ from migrated.jail.messages import (
     JailGone,
     LastId,
     LeaveParent,
-    ReportLastId,
     RequestRefused,
     RootEnded,
     RootKilled,
-    SetLastId,
 )
 from migrated.jail.signal_delivery import pass_signal
 from migrated.linux.clock import now
@@ -60,7 +58,6 @@ from migrated.wire.messages import (
 )
 from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallDeclined
-from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -166,13 +163,9 @@ class GuestSupervisor:
             return False
         self._guest.recalls.repeat_held()
         if self._link.is_connected:
-            self._tell_jail(ReportLastId())
+            self._guest.counter.report()
             self._guest.recalls.check_orphans(self._guest.body)
         return True
-
-    def _tell_jail(self, request: ReportLastId | SetLastId) -> None:
-        with contextlib.suppress(MosixError):  # it has ended, and JailGone follows
-            self._guest.jail.request(request)
 
     def _report_usage(self, last_id: int) -> None:
         usage = usage_of(self._guest.body, self._guest.descendants.with_new_children())
@@ -215,7 +208,7 @@ class GuestSupervisor:
             case Orphaned():
                 self._guest.jail.request(LeaveParent())
             case NextIds(first=first):
-                self._tell_jail(SetLastId(first - 1))
+                self._guest.counter.set(first - 1)
             case WantRunning():
                 self._reporting = self._reporting or asyncio.create_task(report_running(self._guest), name="its exec")
             case InspectMemory():

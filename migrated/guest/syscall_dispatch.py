@@ -139,7 +139,8 @@ class GuestCalls:
         return first_within(direct_addresses(call.number, call.words), self._guest.watched_memory) is not None
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
-        need = await asyncio.to_thread(examine, call, self._guest.jail.spec.start_ticks)
+        spec = self._guest.jail.spec
+        need = await asyncio.to_thread(examine, call, spec.pid, spec.start_ticks)
         if isinstance(need, OwnStat):
             need = await self._cover_stat(need)
         if self._listener < 0:
@@ -155,6 +156,10 @@ class GuestCalls:
 
     async def _cover_stat(self, process: OwnStat) -> HomeNeed | None:
         async with self._covering:
+            for ended in self._stats.keys() - self._guest.jail.spec.start_ticks.keys():
+                self._stats.pop(ended).close()
+            if process.own_pid not in self._guest.jail.spec.start_ticks:
+                return None
             if process.own_pid not in self._stats and self._listener >= 0:
                 start_ticks = self._guest.jail.spec.start_ticks[process.own_pid]
                 cover = StatCover(self._enter_kernel_mount, process.pid, start_ticks, self._correct_stat)

@@ -1,4 +1,4 @@
-"""Home's view of the descendants that migrated with the root.  Each has its own deputy.
+"""Home's view of the descendants that migrated with the root, or were forked on a host.  Each has its own deputy.
 
 Owns the channels and process locks of these deputies.  Signals that reach a deputy are forwarded to its body.  When a
 body has been reaped on the host, its deputy is killed; when a deputy is killed, so is its body.  Where the tree runs is
@@ -20,16 +20,19 @@ from pathlib import Path
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal, take_from_all
 from migrated.deputy.create import Deputy
+from migrated.deputy.forked_records import record_path
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import ProcessLock
 from migrated.deputy.remote_calls import reap_child
 from migrated.home.tree_locks import TreeLocks
 from migrated.images.processes import pending_signals, signal_number
+from migrated.linux.poll import readable
 from migrated.probe.status import ProcessVanished, read_facts, state_of
 from migrated.probe.tree import Survey
 from migrated.wire.messages import Message, Signal
 
 _RECENT_STOP_S = 0.5
+_END_S = 0.5
 Post = Callable[[Message], None]
 
 
@@ -37,9 +40,12 @@ Post = Callable[[Message], None]
 class Descendant:
     """One descendant that is away."""
 
-    found: Survey
+    pid: int
+    start_ticks: int
     pidfd: int
     lock: ProcessLock
+    record: Path | None = None
+    """For a child that was forked on a host; see `migrated.deputy.forked_records`."""
     signals_in_image: list[int] = field(default_factory=list)
     deputy: Deputy | None = None
     channel: DeputyChannel | None = None
@@ -48,9 +54,9 @@ class Descendant:
     stopped_at_s: float = -math.inf
 
     @property
-    def pid(self) -> int:
-        """Its PID at home."""
-        return self.found.facts.pid
+    def is_forked(self) -> bool:
+        """Whether it was forked on a host."""
+        return self.record is not None
 
     def close(self) -> None:
         """Close its channel and pidfd, and release its process lock.  Idempotent."""
@@ -61,10 +67,14 @@ class Descendant:
             os.close(self.pidfd)
             self.pidfd = -1
             self.lock.release()
+            if self.record is not None:
+                with contextlib.suppress(OSError):  # the directory is empty only once the root's lock is released
+                    self.record.unlink()
+                    self.record.parent.rmdir()
 
 
 class Descendants:
-    """All descendants that migrated with the root; empty for a process that moved alone."""
+    """All descendants of the root that have deputies."""
 
     def __init__(self) -> None:
         self._root_channel: DeputyChannel | None = None
@@ -88,7 +98,7 @@ class Descendants:
         try:
             for one in found.members:
                 pid = one.facts.pid
-                taken.members[pid] = Descendant(one, os.pidfd_open(pid), locks.hand_over(pid))
+                taken.members[pid] = Descendant(pid, one.facts.start_ticks, os.pidfd_open(pid), locks.hand_over(pid))
             taken.zombies = {pid: read_facts(pid).ppid for pid in found.zombies}
         except BaseException:
             taken.close()
@@ -103,7 +113,43 @@ class Descendants:
     @property
     def start_ticks(self) -> dict[int, int]:
         """PID -> start time in ticks, which identifies a descendant even if PIDs are reused."""
-        return {pid: one.found.facts.start_ticks for pid, one in self.members.items()}
+        return {pid: one.start_ticks for pid, one in self.members.items()}
+
+    @property
+    def forked(self) -> dict[int, Deputy]:
+        """The deputies of the children that were forked on a host, by PID."""
+        return {pid: one.deputy for pid, one in self.members.items() if one.is_forked and one.deputy is not None}
+
+    @property
+    def from_home(self) -> list[int]:
+        """The PIDs of the living descendants that left home with the root."""
+        return [pid for pid, one in self.members.items() if not one.is_forked]
+
+    def add_forked(self, deputy: Deputy, work_dir: Path) -> None:
+        """Serve a new deputy like the others.  Raises OSError, MosixError, and has killed it then."""
+        pid, record = deputy.pid, record_path(work_dir, deputy.pid, deputy.start_ticks)
+        with contextlib.ExitStack() as undo:
+            undo.callback(os.close, pidfd := os.pidfd_open(pid))
+            undo.callback(signal.pidfd_send_signal, pidfd, signal.SIGKILL)
+            undo.callback((channel := DeputyChannel.open(pid, deputy)).close)
+            undo.callback((lock := ProcessLock.take(work_dir.parent / str(pid), pid)).release)
+            self.note_group(pid)
+            record.touch()
+            undo.pop_all()
+        self.members[pid] = Descendant(pid, deputy.start_ticks, pidfd, lock, record, deputy=deputy, channel=channel)
+        if self._post is not None:
+            self._watch(self.members[pid])
+
+    def note_group(self, pid: int) -> None:
+        """The process group of this deputy may be new.  Raises ProcessLookupError."""
+        self._groups[pid] = os.getpgid(pid)
+
+    def forward_signals_of(self, pid: int) -> None:
+        """Forward the signals that have reached this deputy.  Blocks briefly."""
+        one = self.members.get(pid)
+        if self._post is not None and (channel := self._root_channel if one is None else one.channel) is not None:
+            channel.fetch()
+            self._read_root() if one is None else self._signals(one)
 
     def has_group(self, group: int) -> bool:
         """Whether the root, or a living descendant that is not stopped, is in this process group at home."""
@@ -146,12 +192,15 @@ class Descendants:
         self._root_channel, self._read_root = root, read_root
         self._post = post
         self._before_continue = before_continue
+        for one in list(self.members.values()):
+            self._watch(one)
+
+    def _watch(self, one: Descendant) -> None:
         loop = asyncio.get_running_loop()
-        for one in self.members.values():
-            loop.add_reader(one.pidfd, self._killed, one)
-            if one.channel is not None:
-                loop.add_reader(one.channel.fileno(), self._signals, one)
-                self._signals(one)
+        loop.add_reader(one.pidfd, self._killed, one)
+        if one.channel is not None:
+            loop.add_reader(one.channel.fileno(), self._signals, one)
+            self._signals(one)
 
     def unwatch(self) -> None:
         """Stop forwarding signals."""
@@ -223,6 +272,9 @@ class Descendants:
         if one is not None:
             _unwatch(one)
             _send(one, signal.SIGKILL)
+            if one.is_forked:  # the job's next message may tell of its end
+                readable([one.pidfd], _END_S)
+                del self._groups[pid]
             one.close()
 
     def kill(self) -> None:

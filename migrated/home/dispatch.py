@@ -18,7 +18,9 @@ from typing import Any, TypeVar, get_args
 
 from migrated.core.commit_states import State
 from migrated.core.lease import renew_after_s
+from migrated.core.recall import Cause
 from migrated.deputy.renice import SettingsWatch
+from migrated.home.forks import answer_fork
 from migrated.home.recovery.terminal import show
 from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
@@ -26,6 +28,7 @@ from migrated.linux.clock import now
 from migrated.probe.maps import read_threads
 from migrated.probe.progress import STALL_S, Gauge, Stalled, unless_stalled
 from migrated.relay.messages import ConfirmOutput
+from migrated.wire.fork_messages import ForkWanted, GroupWanted
 from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
@@ -35,6 +38,7 @@ from migrated.wire.messages import (
     Captured,
     CapturedPart,
     ChildForked,
+    DescendantGone,
     Failed,
     LeaseGranted,
     LeaseRequest,
@@ -52,7 +56,7 @@ _log = logging.getLogger(__name__)
 _QUEUE_LENGTH = 16
 RESUME_S = scaled(3.0)
 """How long a host that has stalled may take to resume the body."""
-_POLL_S = 0.05
+_POLL_S, _FORK_RETRY_S = 0.05, 0.005
 _BODY_EVENTS = get_args(BodyEvent)
 _Answer = TypeVar("_Answer", bound=Message)
 
@@ -92,6 +96,7 @@ class HomeDispatcher:
         self._add((ConfirmOutput,), partial(home.relays.confirm, session.link))
         self._add(_BODY_EVENTS, home.events.put_nowait)
         self._add((BodyAsleep, BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
+        self._add((ForkWanted, GroupWanted), self._answer_fork)
 
     def _steered_pids(self) -> set[int]:
         """The deputies whose changed settings go with each lease on this link."""
@@ -203,6 +208,9 @@ class HomeDispatcher:
         if isinstance(message, RecallWanted) and (answer := answer_about_path(message, self._home.pid)):
             self._link.post(answer)
             return True
+        if isinstance(message, DescendantGone) and message.pid in self._home.originals.descendants.forked:
+            self._home.originals.descendants.body_gone(message.pid, {})  # no recovery point needs that deputy
+            return True
         if self._screen is not None and self._screen(message):
             return True
         handlers = self._handlers.get(type(message), ())
@@ -247,6 +255,14 @@ class HomeDispatcher:
                 self._home.points.note_captured()
             await self._answers.put(message)
 
+    def _answer_fork(self, request: ForkWanted | GroupWanted) -> None:
+        if self.lost.is_set() or self._home.state is State.HOME:
+            return
+        if self._home.originals.channel is None or self._home.session is not self._session:  # no deputy is ready yet
+            asyncio.get_running_loop().call_later(_FORK_RETRY_S, self._answer_fork, request)
+        else:
+            self._link.post(answer_fork(self._home, request))
+
     def _handle(self, message: Message) -> None:
         match message:
             case BodyEnded():
@@ -255,6 +271,7 @@ class HomeDispatcher:
                 self._home.remote_children.exist = True
                 if self._home.is_away:
                     self._home.remote_children.ensure_proxy()
+                self._home.recalls.put_nowait((self._link, RecallWanted(Cause.NO_PID, self._home.pid), now()))
             case RecallWanted():
                 self._home.recalls.put_nowait((self._link, message, now()))
             case LeaseRequest(number=number):

@@ -32,7 +32,7 @@ from migrated.home.kind_contexts import KindContexts
 from migrated.home.processors import register_reasons, repair_loaders, trace_returned
 from migrated.home.receive_memory import receive_memory
 from migrated.home.recovery.notices import announce_difference
-from migrated.home.return_plan import check_room, forked_on_host, plan_restore
+from migrated.home.return_plan import check_room, end_outdated_deputies, forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
 from migrated.inplace.attachments import Attachments
 from migrated.inplace.deputy_memory import DeputyMemory
@@ -77,8 +77,8 @@ class PlannedReturn:
         self.new_children.send(self.home.remote_children.last_signals(), os.getpgid(next(iter(self.home.deputies))))
         self.restore.begin(precopied, self.home.originals.inherited)
 
-    async def commit(self) -> None:
-        """Complete the restore, journal HOME, and let the tree run."""
+    async def commit(self, later: contextlib.ExitStack | None = None) -> None:
+        """Complete the restore, journal HOME, and let the tree run: at once, or when `later` is closed."""
         home, sides = self.home, self.sides
         groups = {one.facts.pgid for one in home.tree.all_processes} | set(self.new_children.groups.values())
         self.new_children.end_stand_ins(self.restore.held)
@@ -104,6 +104,9 @@ class PlannedReturn:
             trace_returned(home, living)
             for side in sides:
                 side.let_go()
+            if later is not None and not self.restore.is_kept_stopped:
+                self.restore.is_kept_stopped = True
+                later.callback(self.restore.detach)
 
         self.restore.finish(before_running, last_step)
         self.new_children.close()
@@ -113,12 +116,17 @@ class PlannedReturn:
 
 
 async def migrate_back(
-    home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: ReportProgress
+    home: HomeState,
+    dispatcher: HomeDispatcher,
+    memory: DeputyMemory,
+    progress: ReportProgress,
+    root_ends: contextlib.ExitStack,
 ) -> MoveReport:
     """Restore the body into its deputy.  On success the process runs at home, and the state is HOME.
 
-    `memory` holds what the rounds have sent.  Raises NotInPlace or another MosixError, and the body then keeps running
-    on its host.
+    `memory` holds what the rounds have sent.  The orphans of a root that has ended run only when `root_ends` is closed,
+    since its deputy is their parent until then.  Raises NotInPlace or another MosixError, and the body then keeps
+    running on its host.
     """
     session = home.session
     assert session is not None
@@ -151,7 +159,7 @@ async def migrate_back(
             home.points.void(WhyLost.VOID_MOVE())
             if is_failing(home.run_dir, f"home-return-{home.pid}"):
                 raise MosixError("fault-point", "a fault point is set")
-            await planned.commit()
+            await planned.commit(root_ends if dispatcher.ended is not None else None)
             await home.at("home-finished")
     except BaseException as failure:
         await _stay_away(home, dispatcher)
@@ -210,7 +218,8 @@ def planned_return(
     `precopied`: by PID, where the deputies have pages of the rounds.  Raises NotInPlace, another MosixError or OSError.
     """
     home.ids_away.close()
-    new_children = NewChildren()
+    end_outdated_deputies(home, back)
+    new_children = NewChildren(home.originals.descendants.forked)
     if home.originals.deputy is not None and home.originals.deputy.pid != home.pid:  # a successor
         new_children.ancestors[home.originals.deputy.pid] = home.pid
     restore: TreeRestore | None = None

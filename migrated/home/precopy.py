@@ -115,6 +115,7 @@ async def precopy_back(
     began = _begin(home)
     if not (areas := memory.map_areas(layout.areas, home.deputies)):
         return Rounds(policy.NOT_IN_PLACE)
+    home.request.fills_deputies = True
     return _outcome(await receive_rounds(home, dispatcher, areas, memory, progress), began)
 
 

@@ -1,4 +1,4 @@
-"""Signals for children forked on the host, received at home by the proxy child (`migrated.deputy.child_proxy`)."""
+"""Signals for children without a deputy, received at home by the proxy child (`migrated.deputy.child_proxy`)."""
 
 from __future__ import annotations
 

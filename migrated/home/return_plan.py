@@ -14,20 +14,31 @@ from migrated.inplace.shared_descriptions import first_holders, mark_unshared
 from migrated.inplace.status_flags import merged_flags
 from migrated.memory.node_memory import free_bytes
 from migrated.probe.fds import read_descriptors
+from migrated.probe.status import state_of
 from migrated.probe.tree import Survey
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from omprotocol.errors import MosixError
 
 
 def forked_on_host(home: HomeState, back: Return) -> list[int]:
-    """The returning processes, living or zombie, that were forked on the host and so have no deputy."""
+    """The returning processes, living or zombie, that were forked on the host."""
     zombies, living = back.captured.zombies, [state.pid for state in back.states]
-    for pid in home.originals.descendants.pids:
+    originals = [*home.originals.descendants.from_home, *home.originals.descendants.zombies]
+    for pid in originals:
         if pid not in zombies and pid not in living:
             home.descendant_gone(pid)  # the message about it may still be queued
-    return [pid for pid in living if pid not in home.deputies] + [
-        pid for pid in zombies if pid not in home.originals.descendants.pids
-    ]
+    return [pid for pid in living if pid not in home.deputies] + [pid for pid in zombies if pid not in originals]
+
+
+def end_outdated_deputies(home: HomeState, back: Return) -> None:
+    """End the deputies that were made at a fork and that the restore does not use.
+
+    A recovery point lacks the children of later forks.  A zombie whose deputy has been killed gets a new one.
+    """
+    living = {state.pid for state in back.states}
+    for pid in home.originals.descendants.forked.keys() - living:
+        if pid not in back.captured.zombies or state_of(pid) in "ZX":
+            home.originals.descendants.body_gone(pid, home.deputies)
 
 
 def check_room(home: HomeState, back: Return) -> None:

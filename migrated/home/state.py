@@ -215,7 +215,7 @@ class HomeState:
 
     @property
     def pids(self) -> list[int]:
-        """The root and the descendants that left with it, zombies included."""
+        """The root and the descendants that have deputies, zombies included."""
         return [self.pid, *self.originals.descendants.pids]
 
     @property
@@ -281,6 +281,10 @@ class HomeState:
     @property
     def deputies(self) -> dict[int, Deputy]:
         return self.originals.deputies
+
+    @property
+    def all_deputies(self) -> dict[int, Deputy]:
+        return self.deputies | self.originals.descendants.forked
 
     @property
     def user(self) -> Credentials:

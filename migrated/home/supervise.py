@@ -146,7 +146,7 @@ class Supervisor:
         """Whether nothing is to outlive a killed root.  The readers of its output must not wait for a silent host."""
         home = self._home
         assert home.session is not None
-        is_abandoned = home.is_waiting and not home.originals.descendants.members
+        is_abandoned = home.is_waiting and not home.originals.descendants.from_home
         return home.originals.is_root_killed and (home.session.fence.is_closed or is_abandoned)
 
     def _is_gone(self, dispatcher: HomeDispatcher) -> bool:
@@ -172,7 +172,7 @@ class Supervisor:
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
         home = self._home
-        is_alone = not home.originals.descendants.members and not home.originals.is_root_killed
+        is_alone = not home.originals.descendants.from_home and not home.originals.is_root_killed
         if home.is_away and is_alone and (home.is_waiting or not promote_proxy_child(home)):
             self._ending(None).close()
         elif home.is_away and not home.is_waiting and home.session is not None:

@@ -1,7 +1,9 @@
-"""Create a deputy for a child that was forked on the host, so that its process tree can be restored in place.
+"""Create a deputy for a child that is forked on the host.
 
-The parent's deputy forks it with the child's PID, which gives the same result as if the child had existed when the tree
-left. Until it is restored it dies with its parent, so none is left behind if the shim dies.
+Normally the parent's deputy forks it just before the child exists.  It holds no descriptors until the tree returns.
+
+A child that has none by then, such as a placed compiler's, gets one with its PID during the restore in place.  Until
+that is restored it dies with its parent, so none is left behind if the shim dies.
 """
 
 from __future__ import annotations
@@ -13,11 +15,12 @@ import signal
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy, start_copy_of_deputy
-from migrated.deputy.remote_calls import reap_child, run_in_deputy
+from migrated.deputy.inject_fd import inject_descriptor_at
+from migrated.deputy.remote_calls import close_descriptors, reap_child, run_in_deputy
 from migrated.inplace.restore_threads import clone_with_id
 from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.linux.poll import readable
-from migrated.linux.syscalls import PR_SET_PDEATHSIG
+from migrated.linux.syscalls import PR_SET_PDEATHSIG, copy_descriptor
 from migrated.ptrace.fd_state import ALL_NUMBERS, read_open_files
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
@@ -27,9 +30,43 @@ UNINHERITED_KINDS = frozenset({"file", "directory", "anonymous"})
 """Kinds of descriptor that a new deputy closes: only the bodies show which of them it shares with its parent."""
 ANY_PID = 0
 _CLONE_PTRACE = 0x2000
+_LAST_FD = 0xFFFF_FFFF
 _PID_TIMEOUT_S = 0.3
 """How long to wait for the end of another process that has the PID."""
 _END_TIMEOUT_S = scaled(10.0)
+
+
+def fork_empty_deputy(parent: Deputy) -> Deputy:
+    """Fork a deputy with a new PID and no descriptors but its own.  Blocks and raises like `fork_child_deputy`."""
+    child = _fork(parent, ANY_PID, signal.SIGCHLD)
+    try:
+        child.prepare(parent.site)
+        child.call(Call.CLOSE_RANGE, 0, _LAST_FD, 0)
+        return start_copy_of_deputy(child, parent)
+    except BaseException:
+        _kill_traced(parent, child)
+        raise
+
+
+def fill_empty_deputy(deputy: Deputy, parent: Deputy, body: ProcessRelations) -> None:
+    """Give it what `fork_child_deputy` would inherit from `parent` now.  Raises ProcessGone, OSError, TimeoutError."""
+
+    def fill(child: Tracee) -> None:
+        for entry in read_open_files(parent.pid, without_details=ALL_NUMBERS):
+            if entry.kind not in UNINHERITED_KINDS and entry.fd not in parent.own_fds | deputy.own_fds:
+                with contextlib.ExitStack() as copies:
+                    copies.callback(os.close, fd := copy_descriptor(parent.pid, entry.fd))
+                    inject_descriptor_at(child, deputy.pid, deputy, fd, {entry.fd: entry.flags & os.O_CLOEXEC})
+        if body.session == deputy.pid:
+            join_group_or_session(child, body)  # for its terminal
+
+    run_in_deputy(deputy.pid, deputy, fill)
+
+
+def empty_again(deputy: Deputy) -> None:
+    """Undo `fill_empty_deputy`.  Never raises."""
+    with contextlib.suppress(OSError):  # it has ended
+        close_descriptors(deputy.pid, deputy, map(int, os.listdir(f"/proc/{deputy.pid}/fd")))
 
 
 def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deputy:

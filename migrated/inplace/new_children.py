@@ -1,7 +1,7 @@
-"""Create deputies for all processes that a tree has forked on the host, before a restore in place.
+"""Prepare the deputies of all processes that a tree has forked on the host, before a restore in place.
 
-They are then restored like the other deputies. Until that succeeds the bodies remain the real processes; if it fails,
-the new deputies are killed and reaped.
+A deputy that was made at the fork gets its parent's descriptors, and a missing one is created.  They are then restored
+like the other deputies. Until that succeeds the bodies remain the real processes; if it fails, both steps are undone.
 
 A process that has ended on the host may still be needed: as the parent of an orphan, or as the leader that gave a
 session or process group its id. A temporary deputy, a *stand-in*, takes its place. When it ends, home's kernel finds
@@ -24,7 +24,14 @@ from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.deputy.stops import repeat_sigcont
-from migrated.inplace.fork_deputy import ANY_PID, fork_child_deputy, kill_child_deputy, outlive_parent
+from migrated.inplace.fork_deputy import (
+    ANY_PID,
+    empty_again,
+    fill_empty_deputy,
+    fork_child_deputy,
+    kill_child_deputy,
+    outlive_parent,
+)
 from migrated.inplace.reserve_pids import ReservedPids
 from migrated.inplace.sessions import has_group, join_group_or_session, parent_reasons, session_reasons
 from migrated.probe.status import state_of
@@ -37,7 +44,9 @@ _MADV_WIPEONFORK, _MADV_KEEPONFORK = 18, 19
 class NewChildren:
     """The deputies created for one restore in place. The caller must finish with `give_up` or `close`."""
 
-    def __init__(self) -> None:
+    def __init__(self, forked: Mapping[int, Deputy] | None = None) -> None:
+        """`forked`: the deputies that were made at the forks, by PID."""
+        self._forked = forked or {}
         self.deputies: dict[int, Deputy] = {}
         """The new deputies by PID, parents first, without the stand-ins."""
         self.ancestors: dict[int, int] = {}
@@ -66,7 +75,7 @@ class NewChildren:
         if killed := [pid for pid in wanted if pid not in kin]:
             raise InPlaceRestoreFailed(killed[0], f"process {killed[0]} has ended")
         with (
-            contextlib.closing(ReservedPids(wanted)) as self._reserved,
+            contextlib.closing(ReservedPids(set(wanted) - self._forked.keys())) as self._reserved,
             self._not_inherited(precopied if wanted and precopied else {}),
         ):
             # A parent that has begun a session must first fork the children that it has left in the old one.
@@ -102,7 +111,7 @@ class NewChildren:
 
     def send(self, signals: Sequence[int], group: int) -> None:
         """Send the new deputies in process group `group` the `signals` that the group got before they existed."""
-        for pid in (pid for pid in self.deputies if self.groups[pid] == group):
+        for pid in (pid for pid in self.deputies if self.groups[pid] == group and pid not in self._forked):
             for signo in signals:
                 if signo == signal.SIGCONT:
                     repeat_sigcont(pid)
@@ -131,6 +140,8 @@ class NewChildren:
         """Kill and reap the new deputies. Their parents must be running as deputies. Blocks briefly."""
         for pid in reversed(self._pidfds):
             kill_child_deputy(self._parents[pid], self._all[pid], self._pidfds[pid])
+        for pid in self.deputies.keys() & self._forked.keys():
+            empty_again(self._forked[pid])
         self.close()
 
     def close(self) -> None:
@@ -145,6 +156,8 @@ class NewChildren:
         body = self._kin[pid]
         is_orphan = body.parent not in self._kin
         parent = next(iter(self._all.values())) if is_orphan else self._deputy_of(body.parent)
+        if pid in self._forked:
+            return self._fill(self._forked[pid], parent)
         if is_orphan or body.session not in (pid, parent.pid, os.getsid(parent.pid)):  # or a subreaper has adopted it
             parent = self._parent_for_orphan(pid, parent)
         if body.session == parent.pid:
@@ -157,6 +170,14 @@ class NewChildren:
         self._reserved.release(pid)
         self.deputies[pid] = self._fork(parent, pid, body)
         return self.deputies[pid]
+
+    def _fill(self, deputy: Deputy, parent: Deputy) -> Deputy:
+        pid = deputy.pid
+        self.deputies[pid] = self._all[pid] = deputy
+        self._parents[pid], self.groups[pid] = parent, self._kin[pid].group
+        self.ancestors[pid] = self.ancestors.get(parent.pid, parent.pid)
+        fill_empty_deputy(deputy, parent, self._kin[pid])
+        return deputy
 
     def _join_leaderless_group(self, pid: int) -> None:
         """An original descendant may have joined a group whose leader has ended, and that needs a stand-in."""

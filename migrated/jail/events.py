@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections import deque
 from collections.abc import Callable
 
 from migrated.jail.interface import TreeJail
@@ -14,7 +15,9 @@ from migrated.jail.messages import (
     JailEvent,
     JailFailure,
     JailGone,
+    LastId,
     ListenerOpened,
+    ReportLastId,
     RequestRefused,
     tag_of,
 )
@@ -48,6 +51,7 @@ class JailEventQueue:
         self._on_listener = on_listener
         self._others: asyncio.Queue[JailEvent] = asyncio.Queue()
         self._dumps: asyncio.Queue[JailEvent] = asyncio.Queue()
+        self._last_ids: deque[asyncio.Future[int] | None] = deque()
         asyncio.get_running_loop().add_reader(jail.fileno(), self._read)
 
     async def next(self) -> JailEvent:
@@ -59,6 +63,11 @@ class JailEventQueue:
         event = await self.next()
         if not isinstance(event, wanted):
             raise failure_of(event, "restore-failed")
+
+    def ask_last_id(self, answer: asyncio.Future[int] | None) -> None:
+        """Ask for the jail's newest id.  Without `answer`, it comes as a LastId event.  Raises MosixError."""
+        self._jail.request(ReportLastId())
+        self._last_ids.append(answer)
 
     async def dumped(self, name: str) -> None:
         """Wait for the end of this dump, and skip the results of earlier ones.  Raises MosixError if it has failed."""
@@ -87,6 +96,9 @@ class JailEventQueue:
                     self._on_listener(fds.pop(), self._jail)
                 case BodyDumped() | DumpFailed() | RequestRefused(op="dump"):
                     self._dumps.put_nowait(event)
+                case LastId(value=value) if self._last_ids and (answer := self._last_ids.popleft()) is not None:
+                    if not answer.done():
+                        answer.set_result(value)
                 case _:
                     self._others.put_nowait(event)
             for fd in fds:

@@ -168,6 +168,7 @@ class DeputyPhase:
         clear_directory(home.work_dir / "images")
         if home.state is State.HOME:
             home.close_resources()  # or the next shim would take this one for another reader of the input
+        home.originals.descendants.close()
         home.lock.release()
         if home.originals.channel is not None:
             home.originals.channel.close()

@@ -102,6 +102,7 @@ class ExecPoint(RecoveryPoint):
         assert home.originals.channel is not None
         unsent = [one.signo for one in home.originals.channel.receive() if not is_ours(one)]
         signals = {*self._signals, *unsent, *home.remote_children.last_signals()}
+        home.originals.descendants.kill()
         self._unlist()
         with contextlib.ExitStack() as opened:
             replacements: dict[int, list[int]] = {}

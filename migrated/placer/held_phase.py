@@ -6,9 +6,9 @@ with HeldOutcome.NEEDS_DEPUTY, and leaves the events to the ordinary Supervisor.
 A held process can still be released if the program never ran.  The usual deputy cannot, and input that was read at home
 cannot be put back.  So both wait until the program is known to run.
 
-The usual deputy is needed when the job is stopped, signals a process at home, dumps core, leaves orphans, runs on after
-closing a pipe, or is to come home.  It is also needed when its process group gets a signal, and when the job has
-started another program and is 2 s old.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one in a
+The usual deputy is needed when the job forks, is stopped, signals a process at home, dumps core, leaves orphans, runs
+on after closing a pipe, or is to come home.  It is also needed when its process group gets a signal, and when the job
+has started another program and is 2 s old.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one in a
 compiler jail only when its second recovery point is due.
 
 If SIGKILL ends the held process, only the root is killed on the host.  Its orphans then come home, unless
@@ -39,6 +39,7 @@ from migrated.placer.job_state import JobState
 from migrated.placer.start import reason_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
+from migrated.wire.fork_messages import ForkWanted, GroupWanted
 from migrated.wire.messages import (
     REMOTE_CHILDREN,
     BodyAsleep,
@@ -107,7 +108,7 @@ class HeldSupervisor:
         if isinstance(message, Running):
             self._home.defer(self._send_input)
             return True
-        if isinstance(message, RecallWanted):
+        if isinstance(message, RecallWanted | ForkWanted | GroupWanted):
             self.need_deputy()
         return False
 

@@ -47,6 +47,8 @@ from omprotocol.reason import NO_REASON
 _log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
 _STDERR: Final = 2
+_FORKS_MAX: Final = 16
+"""For a job whose children get deputies.  Each takes some milliseconds, in which the placer serves no other job."""
 
 
 class JobAtHome:
@@ -90,7 +92,7 @@ class JobAtHome:
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
         order = StartJob(session.job, program, (0, 0), b"", may_fork=self._held.may_fork)
         if self._is_watched:
-            order.may_fork, order.forks = False, STEP - 1  # a placeholder parent may take one PID
+            order.may_fork, order.forks = False, _FORKS_MAX
         start = JobStart(
             order, self._host.files, self._need_deputy, self._held.is_worker, lockers=self._host.lock_router.lockers
         )

@@ -1,7 +1,7 @@
 """Recalls a tree before one of its launchers starts another process.
 
 The balancer moves the shell of a pipeline only to keep the stages together, and names it in `Hints.launchers`.  It has
-not weighed the shell's later commands, and on a host they would have no PID at home.
+not weighed the shell's later commands.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ class GuestLaunchers(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        arrival.needs.intercepts_forks = bool(guest.spec.hints.launchers)
         self._launchers: tuple[int, ...] = ()
         """Empty while CRIU forks the tree."""
 

@@ -19,7 +19,7 @@ from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
 REMOTE_CHILDREN = -1
-"""As the `pid` of a Signal: every process of the root's process group that was forked on the host."""
+"""As the `pid` of a Signal: every process of the root's process group that has no deputy."""
 
 
 class BadMessage(MosixError):

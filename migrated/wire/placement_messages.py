@@ -52,8 +52,8 @@ class StartJob(Message, tag="StartJob"):
     `children`: the first PID for its descendants, and the end of that range.  `prepare`: an enclosed Prepare with the
     job's relays and sections.  `relayed`: the relay behind each descriptor that is no terminal.  `inherited`: the
     number in the file server of each regular file that is not opened by its name; the offset is in `program`.  Both
-    list only the lowest of duplicate descriptors.  Unless it `may_fork`, the job is recalled before it does so
-    more than `forks` times.
+    list only the lowest of duplicate descriptors.  `may_fork`: its children need no deputies.  Otherwise it is
+    recalled before it forks more than `forks` times.
     """
 
     job: int

@@ -44,7 +44,7 @@ class GuestHere:
 
 @dataclass(frozen=True, slots=True)
 class ProcessAway:
-    """A process of this home node that runs on `node`. `members` are the PIDs of its descendants."""
+    """A process of this home node that runs on `node`. `members`: the PIDs of the descendants that left too."""
 
     pid: int
     node: int
@@ -52,11 +52,13 @@ class ProcessAway:
     members: tuple[int, ...] = ()
     is_placed: bool = False
     """Its program was started there."""
+    forked: tuple[int, ...] = ()
+    """The PIDs of the descendants that were forked on a host."""
 
     @property
     def tree(self) -> tuple[int, ...]:
         """The PIDs of the process and its descendants."""
-        return (self.pid, *self.members)
+        return (self.pid, *self.members, *self.forked)
 
 
 @dataclass(frozen=True, slots=True)

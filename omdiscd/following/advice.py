@@ -43,6 +43,7 @@ _AFTER_RECALL: Final = {
     Cause.ORPHANS: "Let it wait for the processes that it starts.",
     Cause.EXECUTED: "Run that file only after the job that writes it has ended.",
     Cause.MOUNTS: PASSING,
+    Cause.NO_PID: PASSING,
     Cause.NEXT_COMMAND: NEXT_LEAVES,
 }
 _NOT_PLACED: Final = {

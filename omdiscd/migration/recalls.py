@@ -58,7 +58,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
 
         A placed job is recalled for much that a moved job can do, such as taking a lock or using the network.
         """
-        causes = Cause.ORPHANS, Cause.WORKERS, Cause.NEXT_COMMAND, *SENT_HOME
+        causes = Cause.ORPHANS, Cause.WORKERS, Cause.NO_PID, Cause.NEXT_COMMAND, *SENT_HOME
         return self.was_placed or self.is_for_semaphore or self.cause in causes
 
 

@@ -223,7 +223,14 @@ class Migration:
     def away(self) -> Sequence[ProcessAway]:
         """Processes of this node that run elsewhere now."""
         return [
-            ProcessAway(entry.pid, entry.node, entry.moves, entry.living(), isinstance(entry, PlacedAway))
+            ProcessAway(
+                entry.pid,
+                entry.node,
+                entry.moves,
+                entry.living(),
+                isinstance(entry, PlacedAway),
+                self.service.forked(entry.pid),
+            )
             for entry in self._away()
         ]
 

@@ -83,14 +83,14 @@ def is_examined(call: InterceptedCall) -> bool:
     return is_question(call) or (call.number in LOOKUPS and any(call.address >> 32 in part for part in OWN_CODE))
 
 
-def examine(call: InterceptedCall, originals: Container[int]) -> HomeNeed | OwnStat | None:
+def examine(call: InterceptedCall, root: int, originals: Container[int]) -> HomeNeed | OwnStat | None:
     """What the call needs; None if it may run here.  `originals`: the guest's PIDs that home has.  May block."""
     try:
         lookup = _decode(call)
         need = _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup)
         if isinstance(need, HomeNeed) and _OF_PROCESSES.fullmatch(lookup.path):
             status = read_status(call.tid)
-            if own_id(status, "NStgid") not in originals:  # its user knows the child's name, but not these numbers
+            if own_id(status, "NStgid") != root:  # its user knows the child's name, but not these numbers
                 return need._replace(action=f"inspect processes with {status['Name']}")
         return need
     except (OSError, OverflowError, KeyError, ProcessGone):
@@ -141,7 +141,7 @@ def _need_of_numbers(lookup: _Lookup, originals: Container[int]) -> HomeNeed | O
     if found.groups() == (b"%d" % own, b"fd"):
         return None
     if found[1] == b"self":
-        return None  # a child that was forked away, and does not know itself by its PID
+        return None  # a child that has no deputy, and does not know itself by its PID
     proc = f"/proc/{lookup.tid}/root/proc"
     try:
         if stat_cached(f"{proc}/{int(found[1])}").st_dev != stat_cached(proc).st_dev:

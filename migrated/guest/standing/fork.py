@@ -10,7 +10,9 @@ from typing import Final
 import msgspec
 
 from migrated.catch.description import ProgramStart
+from migrated.core.x86 import Call
 from migrated.guest.body import BodyMaker
+from migrated.guest.forks import PlacedForks
 from migrated.guest.standing.fork_count import ForkCount
 from migrated.guest.standing.inode_numbers import RealInodes, with_unique_inodes
 from migrated.guest.standing.temporaries import JailTemporaries, JobTemporaries, uses_default_directory
@@ -20,6 +22,7 @@ from migrated.jail.messages import JailReady, ReleaseBody
 from migrated.jail.served_paths import ancestors_of
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
+from migrated.jail.standing.syscalls import placed_entry_for
 from migrated.linux.core_pattern import NO_DUMP_LIMIT, has_core_program
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.inherited_paths import inherited_path
@@ -57,8 +60,10 @@ class ForkBodyMaker(BodyMaker):
             arrival.prepare.jail["tty_index"] = 0
         sides = [side for create in self._kinds for side in create(self._guest, arrival)]
         if not self._order.may_fork:
-            allowed = self._order.forks or len(range(*self._order.children)) - 1  # a placeholder parent may take one
-            sides.append(ForkCount(self._guest, arrival, allowed, may_fork=bool(self._order.forks)))
+            threads = len(range(*self._order.children)) - 1  # a placeholder parent may take one
+            sides.append(ForkCount(self._guest, arrival, threads=threads, children=self._order.forks))
+        if self._order.forks:
+            sides.append(PlacedForks(self._guest, arrival, placed_entry_for(Call.CLONE)[1]))
         if self._shared is not None and uses_default_directory(self._order.program):
             self.temporaries = JobTemporaries(self._guest, arrival, self._shared, self._order.job)
             sides.append(self.temporaries)

@@ -1,12 +1,15 @@
-"""Lets a placed job start children and threads until it has used the PIDs that are kept free for it at home.
+"""Lets a placed job start threads until it has used the ids that are kept free for it at home, and a few children.
 
-One with any other PID might be unable to come home, so the job is recalled before that.
+A thread with any other id might be unable to come home.  Each child costs the placer a deputy, which takes longer than
+the fork would at home.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
+from migrated.core.fork_rules import CLONE_THREAD, FORKS
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.guest.recall_causes import possible_recall
@@ -14,30 +17,30 @@ from migrated.jail.standing.syscalls import entries_of
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 
-_FORK: Final = 57
+_THREADS: Final = "threads"
 
 
 class ForkCount(GuestSide):
-    """For a job whose filter intercepts forks and new threads, and that may make `allowed` of them.
+    """For a job whose filter intercepts forks and new threads.  With `children`, GuestForks must follow it."""
 
-    Unless it `may_fork`, they must all be threads.
-    """
+    syscalls = FORKS
 
-    syscalls = (Call.CLONE, _FORK, Call.VFORK)
-
-    def __init__(self, guest: Guest, arrival: Arrival, allowed: int, *, may_fork: bool) -> None:
+    def __init__(self, guest: Guest, arrival: Arrival, *, threads: int, children: int) -> None:
         super().__init__(guest, arrival)
-        self._allowed = self._left = allowed
-        self._entry_for = entries_of(may_fork=may_fork)
+        self._allowed = {_THREADS: threads, "child processes": children}
+        self._started: Counter[str] = Counter()
+        self._may_fork = children > 0
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if possible_recall(call, self._entry_for) is not None:
+        if possible_recall(call, entries_of(may_fork=self._may_fork)) is not None:
             return False
-        if self._left:
-            self._left -= 1
-            answer(listener, call, None)
+        what = _THREADS if call.number == Call.CLONE and call.words[0] & CLONE_THREAD else "child processes"
+        self._started[what] += 1
+        if self._started[what] > self._allowed[what]:
+            del self._started[what]  # if the recall fails, the next attempt need not follow at once
+            self.guest.recall(listener, call, Cause.PRECAUTION, f"start more than {self._allowed[what]} {what}")
+        elif self._may_fork:
+            return False
         else:
-            self._left = self._allowed  # if the recall fails, the next attempt need not follow at once
-            action = f"start more than {self._allowed} child processes or threads"
-            self.guest.recall(listener, call, Cause.PRECAUTION, action)
+            answer(listener, call, None)
         return True

@@ -32,8 +32,12 @@ class JobDeputies:
 
     @property
     def deputies(self) -> dict[int, Deputy]:
-        """The deputies by PID, the root's first.  That is left out once it has been killed, unless it is the last."""
-        others = {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}
+        """The deputies by PID, the root's first.  That is left out once it has been killed, unless it is the last.
+
+        So are those of the children that were forked on a host, which hold nothing of the job's resources.
+        """
+        members = self.descendants.members.items()
+        others = {pid: one.deputy for pid, one in members if one.deputy is not None and not one.is_forked}
         return (
             others
             if self.deputy is None or (self.is_root_killed and others)

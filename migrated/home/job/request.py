@@ -24,6 +24,8 @@ class PresentRequest:
     """The process waits anyway during a recall."""
     precopies: int = 0
     """How many of its attempts have begun with rounds."""
+    fills_deputies: bool = False
+    """Whether rounds are writing pages into the deputies.  A deputy that is forked meanwhile would inherit them."""
 
     def begin(self, *, is_recall: bool) -> None:
         """The next request begins."""

@@ -92,6 +92,7 @@ def as_return(session: Session, captured: Captured, states: list[BodyState]) -> 
 def check_restore(home: HomeState, back: Return) -> None:
     """Raise NotInPlace, or another MosixError or OSError, unless the restore can be planned now."""
     threads = (thread.tid for state in back.states if state.pid not in home.deputies for thread in state.threads)
+    threads = (tid for tid in threads if tid not in home.pids)
     with home.ids_away.released():
         if taken := [tid for tid in threads if os.path.exists(f"/proc/{tid}")]:
             raise NotInPlace(home.pid, [WhyNotBack.THREAD_ID_TAKEN(tid=taken[0])])

@@ -187,20 +187,21 @@ class HomeMoves:
 
     async def _restore_in_place(self, progress: ReportProgress) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()
-        with DeputyMemory(home.originals.inherited) as memory:
+        with contextlib.ExitStack() as cleanup, DeputyMemory(home.originals.inherited) as memory:
+            cleanup.callback(setattr, home.request, "fills_deputies", False)
             async with resuming_on_failure(dispatcher):
                 rounds = await precopy_back(home, dispatcher, memory, progress)
                 self._current_dispatcher()  # the process may have ended meanwhile
             await self._stop_supervisor()
             try:
-                report = await migrate_back(home, dispatcher, memory, progress)
+                report = await migrate_back(home, dispatcher, memory, progress, cleanup)
             except BaseException as error:
                 self._start_supervisor()
                 if isinstance(error, GuestFailed) and Why.ALL_ENDED.is_among(error.causes):
                     self._supervisor.orphans_stay.set()
                 raise
-        if dispatcher.ended is not None:
-            await self._supervisor.end_after_return(dispatcher.ended)
+            if dispatcher.ended is not None:
+                await self._supervisor.end_after_return(dispatcher.ended)
         return rounds.add_to(report)
 
     async def _host_answers(self) -> bool:

@@ -109,10 +109,13 @@ _CHANGED: Final[dict[str, Rule]] = {
     "getsockname": EMULATED,
     "getpeername": EMULATED,
 }
-_FORK: Final = _precaution("start a child process")
+_FORK: Final = _recall("start a child process")
+"""Unless the child gets a deputy; see guest/forks.py."""
 _CHANGED_IF_CHILDLESS: Final[dict[str, Rule]] = {
     "fork": _FORK,
     "vfork": _FORK,
+    "setpgid": EMULATED,
+    "setsid": EMULATED,
     "clone": _narrowed(_CHANGED["clone"], ByArgument(0, {(0,): _FORK}, EMULATED, mask=_CLONE_THREAD)),
 }
 _SHARED_FILE: Final = ByArgument(2, {(_PROT_READ,): ANYWHERE}, _recall("map a file shared"))

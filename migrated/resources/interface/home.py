@@ -125,7 +125,7 @@ class Home(Protocol):
 
     @property
     def pids(self) -> list[int]:
-        """The root and the descendants that left with it, zombies included."""
+        """The root and the descendants that have deputies, zombies included."""
 
     @property
     def tree(self) -> Survey:
@@ -138,6 +138,10 @@ class Home(Protocol):
     @property
     def deputies(self) -> dict[int, Deputy]:
         """The deputies by PID, the root's first; empty until the first move is complete."""
+
+    @property
+    def all_deputies(self) -> dict[int, Deputy]:
+        """`deputies`, and those of the children that were forked on a host, which have no descriptors."""
 
     @property
     def worker(self) -> PoolWorker:
@@ -173,7 +177,7 @@ class Home(Protocol):
 
     @property
     def remote_pids(self) -> range:
-        """The PIDs that children forked on a host get."""
+        """The ids that new threads get on a host, and children without a deputy."""
 
     @property
     def carries_cpu_time(self) -> bool:

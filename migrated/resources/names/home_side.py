@@ -26,19 +26,19 @@ class HomeNames(HomeSide):
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, NamesChanged)
-        if message.pid in self.home.pids:
-            self._wanted[message.pid] = message.names.cut()
+        wanted = self._wanted | {message.pid: message.names.cut()}
+        self._wanted = {pid: wanted[pid] for pid in wanted.keys() & self.home.pids}
         if self.home.is_away:
-            self._show()
+            self._show(message.pid)
 
     def resume(self) -> None:
         self._show()
 
-    def _show(self) -> None:
-        """Write the names into the deputies.  Blocks for a millisecond for each."""
-        for pid, deputy in self.home.deputies.items():
+    def _show(self, only: int = 0) -> None:
+        """Write the names into the deputies, or `only` into one.  Blocks for a millisecond for each."""
+        for pid, deputy in self.home.all_deputies.items():
             try:
-                if pid in self._wanted:
+                if pid in self._wanted and only in (0, pid):
                     show_names(deputy, self._wanted[pid])
             except ProcessGone:
                 del self._wanted[pid]

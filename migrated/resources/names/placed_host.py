@@ -21,13 +21,15 @@ _ACTION: Final = "change its name"
 
 
 class PlacedNames(GuestNames):
-    syscalls = (Call.PRCTL,)
+    syscalls = (Call.PRCTL, *GuestNames.syscalls)
 
     def at_barrier(self, arrival: Arrival) -> None:
         super().at_barrier(arrival)
         self._keeps_names = arrival.profile.keeps_name
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if call.number != Call.PRCTL:
+            return call.tid != self.guest.body and super().intercept(listener, call)
         if call.integer(0) != PR_SET_NAME:
             return False
         if call.tid != self.guest.body or not (name := read_memory(call.tid, call.words[1], _NAME_BYTES)):

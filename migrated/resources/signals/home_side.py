@@ -65,7 +65,7 @@ class HomeSignals(HomeSide):
             return errno.EINVAL
         if abs(sent.target) in self.home.remote_pids:
             return errno.ESRCH  # an ended child or a group created on the host; here the ID is another process's
-        deputies = self.home.deputies
+        deputies = self.home.all_deputies
         deputy = deputies.get(sent.sender) or next(iter(deputies.values()))
         targets = [sent.target] if sent.target > 0 else _group_members(sent.target, {*deputies, os.getpid(), _INIT})
         allowed = [pid for pid in targets if may_signal(sent.uids, _uids(deputy.pid), _uids(pid))]

@@ -261,7 +261,7 @@ CASES = {
 }
 
 
-NEEDS = {"javac-counters": ["javac"], "killed-children": ["fuser"]}
+NEEDS = {"javac-counters": ["javac"]}
 PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
 """These start on the host instead of moving."""
 NOT_AWAY_AT_THE_END = {
@@ -269,7 +269,6 @@ NOT_AWAY_AT_THE_END = {
     "peer-pid",
     "all-processors",
     "lost-time",
-    "killed-children",
     "closed-file",
     "lost-input",
     "spanning-mremap",
@@ -359,20 +358,6 @@ def lost_time(trial):
     trial.step("all(iter(lambda: time.process_time() < 1, False))")
     trial.kill()
     return trial.step("$ awk '{ exit $14 + $15 < 90 }' /proc/PID/stat")
-
-
-@case("killed-children")
-def killed_children(trial):
-    trial.move()
-    child = (
-        "os.fork() or (libc.flock(os.open(path + '/lock', os.O_CREAT), 2), os.mkdir(path + '/done'), signal.pause())"
-    )
-    with trial.without(trial.home, "om-home", f"({child}, signal.pause())"):
-        trial.let_go()
-        trial.until_done()
-        trial.kill()
-    trial.until_no_shims()  # its file server holds the lock
-    return trial.step("$ ! flock -w 3 /tmp/PARENT/lock true && fuser -k /tmp/PARENT/lock")
 
 
 @case("closed-file")

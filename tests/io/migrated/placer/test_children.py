@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import signal
 
 import pytest
 
 from migrated.catch.messages import RanAway, RunsAtHome, WasPlaced
+from migrated.probe.status import children
 from tests.support.forking_neighbour import forking_neighbours
 from tests.support.placer_rig import RigJob, placer_rig, until
 
@@ -26,15 +28,24 @@ async def why_recalled(job: RigJob) -> object:
     return report.reason["text"]
 
 
-async def test_it_comes_home_before_a_child_would_get_a_pid_that_is_not_kept_for_it() -> None:
+async def test_it_comes_home_before_its_children_cost_home_too_much() -> None:
     async with placer_rig() as rig:
-        within = await rig.place(f"{forks(127)}; {WHERE}", is_learned=True)
+        within = await rig.place(f"{forks(16)}; {WHERE}", is_learned=True)
         assert await within.finish() == (0, b"2\n")
         await until(lambda: list(map(type, within.reports)) == [WasPlaced, RanAway])
-        beyond = await rig.place(f"{forks(128)}; {WHERE}; read line; echo $i", is_learned=True)
+        beyond = await rig.place(f"{forks(17)}; {WHERE}; read line; echo $i", is_learned=True)
         assert await beyond.line() == b"0\n"
-        assert await why_recalled(beyond) == "it was about to start more than 127 child processes or threads"
-        assert await beyond.finish(b"\n") == (0, b"128\n")
+        assert await why_recalled(beyond) == "it was about to start more than 16 child processes"
+        assert await beyond.finish(b"\n") == (0, b"17\n")
+
+
+async def test_a_child_has_its_pid_at_home() -> None:
+    async with placer_rig() as rig:
+        job = await rig.place(f"sh -c 'echo $$; exec sleep 60'; echo $?; {WHERE}", is_learned=True)
+        child = int(await job.line())
+        assert child in children(job.process.pid)
+        os.kill(child, signal.SIGINT)
+        assert await job.finish() == (0, b"130\n2\n")
 
 
 async def test_a_child_outlives_a_young_root_that_is_killed() -> None:
@@ -47,11 +58,11 @@ async def test_a_child_outlives_a_young_root_that_is_killed() -> None:
             assert await job.finish() == (-signal.SIGKILL, b"home\n")
 
 
-async def test_threads_count_like_children() -> None:
+async def test_it_comes_home_before_a_thread_would_get_an_id_that_is_not_kept_for_it() -> None:
     program = "from threading import Thread\nfor _ in range(128): (one := Thread()).start(); one.join()\nprint(input())"
     async with placer_rig() as rig:
         job = await rig.place(f"exec /usr/bin/python3 -IS -c '{program}'", is_learned=True)
-        assert await why_recalled(job) == "it was about to start more than 127 child processes or threads"
+        assert await why_recalled(job) == "it was about to start more than 127 threads"
         assert await job.finish(b"at home\n") == (0, b"at home\n")
 
 

@@ -146,7 +146,7 @@ def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     rules = {call: childless_entry_for(call)[1] for call in Call}
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
     not_into_guests = {Call.CLONE, Call.CLONE3, Call.VFORK, Call.EXECVEAT, Call.SCHED_SETSCHEDULER}
-    not_into_guests |= {Call.SOCKET, Call.CONNECT}
+    not_into_guests |= {Call.SOCKET, Call.CONNECT, Call.SETPGID, Call.SETSID}
     not_into_guests |= {call for call in intercepted if call.name.startswith(("SHM", "MSG", "SEMGET"))}
     of_the_spawner = {STAT, SENDMSG, EXECVE, *numbers_of("setrlimit")}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}

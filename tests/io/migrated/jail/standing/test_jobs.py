@@ -362,7 +362,7 @@ def test_a_job_that_may_not_fork_is_intercepted_at_each_child_and_thread(standin
     assert job.output() == "thread\n"
     calls = [call for call in job.calls if childless_entry_for(call.number)[0] != "exit"]  # the thread's end
     verdicts = [decide(childless_entry_for(call.number)[1], call.words, ()) for call in calls]
-    assert verdicts == [Works.EMULATED, *[Recall(Cause.PRECAUTION, "start a child process")] * 2]
+    assert verdicts == [Works.EMULATED, *[Recall(Cause.SYSTEM_CALL, "start a child process")] * 2]
 
 
 @pytest.mark.parametrize("flags", [0x1000_0000, 0x1000_1000, 0x1001_0000])

@@ -24,6 +24,15 @@ from . import turns
 from .tools import TOOLS, passing, preparing
 
 _TABLE, _LOCK, _DATABASE = "shared/table", "shared/lock", "shared/items.db"
+_PID_LOCKED = f"""
+until ln -s $$ {_LOCK} 2>/dev/null; do
+    owner=$(readlink {_LOCK}) && ! kill -0 $owner 2>/dev/null && [ "$(readlink {_LOCK})" = $owner ] && rm -f {_LOCK}
+    sleep 0.05
+done
+{{ cat {_TABLE}; echo "$1"; }} > {_TABLE}.$$ && mv {_TABLE}.$$ {_TABLE}
+rm -f {_LOCK}
+"""
+"""A child adds a row under a lock that names its PID, and that others break if they find no such process."""
 _FOR_EVER_S = 3600
 """A worker whose host is cut off keeps its locks."""
 
@@ -145,6 +154,10 @@ def _taking_turns(locked: Callable[[], contextlib.AbstractContextManager[object]
     return Task(take, found, prepare, (turns.DESCRIPTOR,), needs_fork)
 
 
+def _under_pid_lock(_: Path, line: bytes) -> None:
+    subprocess.run(["sh", "-c", _PID_LOCKED, "-", line.decode().rstrip("\n")], check=True)
+
+
 def _rename_into_place(own: Path, line: bytes) -> None:
     rows, new = own / "rows", own / "new"
     new.write_bytes((rows.read_bytes() if rows.exists() else b"") + line)
@@ -203,6 +216,7 @@ TASKS = {
     "ofd-lock": _appending(functools.partial(_kernel_lock, _ofd_lock)),
     "flock-beside": _appending(_flock_of_another_file),
     "lock-file": _appending(_lock_file),
+    "pid-lock": Task(_under_pid_lock, functools.partial(lines_of, _TABLE), Path(_TABLE).touch),
     "abstract-name": _appending(functools.partial(_bound_address, socket.AF_UNIX)),
     "large-file": Task(_through_large_file, _rows_of_large_file, lambda: Path(_TABLE).write_bytes(bytes(1 << 19))),
     "rename": Task(_rename_into_place),
