@@ -43,7 +43,8 @@ class ReturningFiles(ReturnSide):
     ) -> None:
         """Takes ownership of `writers`, which a recovery has kept."""
         super().__init__(home, back)
-        self._writers = writers or ReturnedWriters(home.pid, back.source.file_server_pid)
+        living = next(iter(home.deputies), home.pid)  # the root may have been killed
+        self._writers = writers or ReturnedWriters(living, back.source.file_server_pid)
         self._shared = shared
         self._kernel = kernel
         self._originals = copied
