@@ -10,7 +10,12 @@ The replay then continues, and the overflow event follows when the process comes
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
+import os
+
 from migrated.core.reasons.staying import Why
+from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.probe.inotify_marks import INOTIFY_LINK, watched_kinds
 from migrated.resources.inotify.guest_side import GuestInotify
@@ -28,12 +33,22 @@ _ONESHOT = 0x8000_0000
 
 class InotifyCheck(Check):
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
+        if entry.kind == "directory" and _has_owner(pid, entry.fd):
+            return [Why.WATCHES_BY_SIGNAL(fd=entry.fd)]
         if entry.target != INOTIFY_LINK:
             return None
         kinds = watched_kinds(pid, entry.fd)
         if kinds & _READS:
             return [Why.WATCHES_READS(fd=entry.fd)]
         return [Why.WATCHES_ONCE(fd=entry.fd)] if kinds & _ONESHOT else []
+
+
+def _has_owner(pid: int, fd: int) -> bool:
+    """F_NOTIFY makes its caller the owner of the open directory, and leaves no other trace."""
+    with contextlib.ExitStack() as copies, contextlib.suppress(OSError):  # closed meanwhile, or opened with O_PATH
+        copies.callback(os.close, copy := copy_descriptor(pid, fd))
+        return fcntl.fcntl(copy, fcntl.F_GETOWN) != 0
+    return False
 
 
 INOTIFY = Resource("inotify", InotifyCheck, HomeInotify, GuestInotify)
