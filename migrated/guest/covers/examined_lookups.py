@@ -2,7 +2,8 @@
 
 These are a name that the jail's /proc or /dev/pts lacks, a listing of one of the two, a device outside /dev (MFS is
 mounted nodev), a program that may be executed but not read (the file server has the user's rights), and the name of an
-open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.
+open file of sysfs.  A path such as /dev/fd/9 needs home if it leads to an eventfd, which may stand for a dormant
+descriptor.  On the way, the files in which /proc would describe the jail are covered.
 
 A move also changes the start time of a process and the inode numbers of its sockets.  Programs that look after
 processes by their PIDs keep those numbers to know them again, so they need home before they read one.  Only the
@@ -191,6 +192,8 @@ def _need_of_file(lookup: _Lookup, fd: int, served: int) -> HomeNeed | None:
             return HomeNeed(f"use {os.readlink(link)}")
         if lookup.verb == "execve" and not status.st_mode & stat.S_IROTH and _is_execute_only(lookup.tid, link):
             return HomeNeed(f"start {os.readlink(link)}, which it may not read")
+    elif not stat.S_IFMT(status.st_mode) and os.readlink(link) == COUNTER:
+        return HomeNeed(f"use {os.fsdecode(lookup.path)}")
     elif is_opened and (path := os.readlink(link)) in ("/proc", "/dev/pts"):
         return HomeNeed(f"use {path}") if status.st_dev != os.stat(path).st_dev else None
     elif lookup.verb == "readlink" and stat.S_ISLNK(status.st_mode) and os.readlink("", dir_fd=fd).startswith(_ALIASES):

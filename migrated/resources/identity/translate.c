@@ -15,7 +15,7 @@ enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
-enum { EPERM = 1, ENOENT = 2, EINTR = 4, EAGAIN = 11, EACCES = 13, EXDEV = 18, EROFS = 30, ELOOP = 40, ENOMSG = 42 };
+enum { EPERM = 1, ENOENT = 2, EINTR = 4, ENXIO = 6, EAGAIN = 11, EACCES = 13, EXDEV = 18, EROFS = 30, ELOOP = 40, ENOMSG = 42 };
 enum { FUSE_MAGIC = 0x65735546, ST_RDONLY = 1, ST_NOEXEC = 8 };
 enum { X_OK = 1, W_OK = 2, R_OK = 4, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYMLINK_NOFOLLOW = 0x100, O_NOFOLLOW = 0400000 };
 enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
@@ -278,6 +278,14 @@ static int has_opened_jail(long fd, const char *path, long flags) {
     return status.inode == 1 || (hints & PROCESS_FILE && !status.bytes) || (hints & NUMBERED && hints & HAS_NUMBERS);
 }
 
+/* Whether a call that has succeeded is a stat(2) of an anonymous inode, which may stand for a dormant descriptor. */
+static int has_found_no_type(const struct registers *asked) {
+    long number = asked->rax;
+    if (number == STATX) return !(((const struct statx *)asked->r8)->mode & TYPE);
+    if (number != STAT && number != NEWFSTATAT) return 0;
+    return !(((const struct stat *)(number == STAT ? asked->rsi : asked->rdx))->mode & TYPE);
+}
+
 /* Whether a link names an open file of sysfs by its alias, or is below /proc/PID and leads to no path. */
 static int is_link_of_jail(const char *path, const char *text, long bytes) {
     int at = prefix_length(path, "/proc/");
@@ -294,7 +302,8 @@ static long after_lookup(const struct registers *asked, long result) {
     if (!path) return result;
     if (result == -ENOENT) is_in_doubt = hints_in(path) & NUMBERED || is_led_away(directory, path);
     else if (result == -EACCES) is_in_doubt = is_open || number == EXECVE;
-    else if (is_open) is_in_doubt = result >= 0 && has_opened_jail(result, path, flags);
+    else if (is_open) is_in_doubt = result == -ENXIO || (result >= 0 && has_opened_jail(result, path, flags));
+    else if (!result && path[0]) is_in_doubt = has_found_no_type(asked);
     else if ((number == READLINK || number == READLINKAT) && result > 0)
         is_in_doubt = is_link_of_jail(path, (char *)(number == READLINK ? asked->rsi : asked->rdx), result);
     if (!is_in_doubt) return result;
