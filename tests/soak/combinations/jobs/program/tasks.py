@@ -172,6 +172,16 @@ def _through_temporary_file(own: Path, line: bytes) -> None:
     os.unlink(file.name)
 
 
+def _through_unnamed_file(own: Path, line: bytes) -> None:
+    """The file is read-only from the start, and gets its name when it is complete."""
+    with open(os.open(own, os.O_TMPFILE | os.O_WRONLY, 0o444), "wb", buffering=0) as file:
+        file.write(line)
+        time.sleep(0.1)  # so that events find it open
+        os.link(f"/proc/self/fd/{file.fileno()}", own / "linked", src_dir_fd=file.fileno(), follow_symlinks=True)
+    _write_own_file(own, (own / "linked").read_bytes())
+    (own / "linked").unlink()
+
+
 def _through_program(own: Path, line: bytes, before_exec: Callable[[], None] | None = None) -> None:
     """Python uses vfork, unless it has something to do before the exec."""
     _write_own_file(own, subprocess.check_output(["echo", line.strip()], preexec_fn=before_exec))
@@ -223,6 +233,7 @@ TASKS = {
     "sqlite": _inserting("delete"),
     "sqlite-wal": _inserting("wal"),
     "temporary": Task(_through_temporary_file),
+    "unnamed-file": Task(_through_unnamed_file),
     "vfork-exec": Task(_through_program),
     "fork-exec": Task(functools.partial(_through_program, before_exec=os.setsid)),
     "limited-child": Task(functools.partial(_through_program, before_exec=_limit_itself)),
