@@ -50,6 +50,8 @@ class ProgramProfile(NamedTuple):
     """A pattern for the paths of shared counters that it can do without, and that nobody watches."""
     probes_tcp: bool = False
     """It creates TCP sockets only to see which protocols exist."""
+    probes_terminal: bool = False
+    """It opens /dev/tty with O_NONBLOCK only to close it again, and ignores an error."""
     polls_cgroup: bool = False
     """It reads files of its cgroup again and again, and its results do not depend on them."""
     dispatches_calls: bool = False
@@ -133,6 +135,8 @@ _ROWS: Final = (
     ),
     ("pkg/tool/linux_amd64/compile", ProgramProfile(is_worth_placing=True, waits_for_room=True)),
     ("wine(64)?(-preloader)?", ProgramProfile(dispatches_calls=True, can_be_learned=False)),
+    # At every start: check_dev_tty in general.c.
+    ("bash", ProgramProfile(probes_terminal=True)),
     ("python[^/]*", ProgramProfile(imports_modules=True)),
     _interpreters("python|pypy", b"-W", b"-X"),
     _interpreters("perl", b"-I"),

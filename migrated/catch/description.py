@@ -7,7 +7,7 @@ import zlib
 import msgspec
 
 from migrated.linux.cgroup_limits import JobLimits
-from migrated.probe.fds import Descriptor
+from migrated.probe.fds import Descriptor, kernel_device
 from migrated.probe.sched_attributes import Attributes
 
 
@@ -75,3 +75,9 @@ class ProgramStart(msgspec.Struct, frozen=True, kw_only=True):
     ambient_capabilities: int = 0
     attributes: Attributes = msgspec.field(default_factory=Attributes)
     limits: JobLimits = JobLimits()
+
+    @property
+    def lacks_terminal(self) -> bool:
+        """Whether it has a controlling terminal that a host does not give it."""
+        devices = {kernel_device(entry.special_device) for entry in self.descriptors if entry.kind == "tty"}
+        return self.tty_device != 0 and not (self.sid and self.tty_device in devices)

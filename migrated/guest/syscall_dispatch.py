@@ -27,7 +27,7 @@ from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.interface import TreeJail
-from migrated.jail.served_paths import ancestors_of, with_ancestor
+from migrated.jail.served_paths import covers_of, with_ancestor
 from migrated.linux.clock import now
 from migrated.linux.procfs import stat_path
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
@@ -72,7 +72,7 @@ class GuestCalls:
     async def cover_proc(self) -> None:
         """The same for /proc, once the body is made: CRIU writes to /proc/sys.  Raises OSError."""
         jail = self._guest.jail
-        await self._kernel.cover_proc(jail.init_pid, ancestors_of(jail.spec))
+        await self._kernel.cover_proc(jail.init_pid, covers_of(jail.spec))
 
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs."""

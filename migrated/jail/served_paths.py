@@ -61,6 +61,8 @@ PROCESS_FILES: Final = tuple(dict.fromkeys(path.split("/")[3] for path in _FETCH
 """The entries of /proc/PID that would describe the jail.  They are covered by the stand-ins for those of /proc/self."""
 ANCESTORS: Final = ("/proc/parent", "/proc/leader")
 """The stand-ins that cover the directories of a guest's parent and session leader, which in a jail are placeholders."""
+OWN_TERMINAL: Final = "/dev/tty"
+"""It is covered for a guest that has left without a descriptor for its controlling terminal."""
 OF_AN_ANCESTOR: Final = re.compile(r"/proc/(parent|leader|\d+)/(comm|cmdline|stat|status)")
 """The files there that are fetched from home if they are the user's.  Programs read them to identify their shell."""
 TO_A_DEVICE: Final = re.compile(r"/sys/block(/[^/]+)?|/sys/class(/[^/]+){0,2}|/sys/devices/.+")
@@ -78,6 +80,11 @@ def ancestors_of(spec: JailSpec | ProgramStart) -> dict[str, str]:
     """The directories in /proc of a jail's placeholders other than init, each with its stand-in."""
     pairs = zip((spec.ppid, spec.sid), ANCESTORS, strict=True)
     return {f"/proc/{pid}": STAND_INS + name for pid, name in pairs if pid not in (0, 1, spec.pid)}
+
+
+def covers_of(spec: JailSpec | ProgramStart) -> dict[str, str]:
+    """The paths that only home can serve for this guest, each with its stand-in."""
+    return ancestors_of(spec) | ({OWN_TERMINAL: STAND_INS + OWN_TERMINAL} if spec.lacks_terminal else {})
 
 
 def with_ancestor(path: str, spec: JailSpec) -> str:

@@ -41,6 +41,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     mfs: str | None = None  # the host's mount point of /mfs, if the jail gets that mount
     mfs_at_home: str = ""  # home's mount point of /mfs, if it has one
     ctty: bool = False  # whether the terminal becomes the session's controlling terminal
+    lacks_terminal: bool = False  # whether it has a controlling terminal at home that is not relayed
     tty_index: int | None = None  # if set, the jail creates /dev/pts/<tty_index> instead of being passed a terminal
     foreground: bool = False  # whether the process's group is the terminal's foreground group
     personality: int = 0

@@ -196,11 +196,11 @@ class GuestRelays:
     def return_shared_input(self, post: Post, *, has_orphans: bool) -> None:
         """After the root process has ended, withdraw the input that was copied ahead (see `peek_ahead`).
 
-        Unless descendants live on (`has_orphans`), also give home back the unread input of terminals and shared pipes.
+        Also give home back the unread input of a terminal, and of shared pipes unless descendants live on.
         """
         for relay in self:
             relay.set_peeked(b"")
-            if not has_orphans:
+            if relay.spec.is_terminal or not has_orphans:
                 relay.return_shared_input(post)
 
     def close(self) -> None:

@@ -45,8 +45,12 @@ class PeekedInputRead(Message, tag="ShownRead"):
 
 
 class TerminalInputUnread(Message, tag="KeysLeft"):
-    """From the host: the body has ended without reading the last `count` bytes of terminal input."""
+    """From the host: the body has ended without reading the last `count` bytes of terminal input.
 
+    It is no effect, so that it passes the fence of a killed job.
+    """
+
+    is_effect = False
     relay: int
     count: int
 

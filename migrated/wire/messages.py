@@ -116,6 +116,7 @@ class JailFacts(TypedDict, total=False):
     start_ticks: dict[int, int]
     personality: int
     ctty: bool
+    lacks_terminal: bool
     foreground: bool
     foreground_pgid: int
     tty_index: int | None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import os
 import stat
@@ -14,7 +15,15 @@ from typing import Final
 
 from migrated.guest.covers.recall_mount import Enter, RecallMount, is_own_thread
 from migrated.jail.process_files import cover_process_files
-from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, STAND_INS, TO_A_DEVICE, is_fetched, needs_home
+from migrated.jail.served_paths import (
+    ANCESTORS,
+    OWN_TERMINAL,
+    PROCESS_FILES,
+    STAND_INS,
+    TO_A_DEVICE,
+    is_fetched,
+    needs_home,
+)
 from migrated.mfs.protocol import fuse_structs
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
 from migrated.mfs.protocol.fuse_wire import pack_attr_out
@@ -75,6 +84,10 @@ class HomePaths(RecallMount):
                 self._fetch(head, path, partial(self._read, head.unique, args.fh, args.offset, args.size))
         elif head.opcode == Opcode.GETATTR and _at_home(path) in ANCESTORS:
             self._ask(head, path / "cmdline", partial(self._owned_by_user, head), is_read=False)
+        elif head.opcode == Opcode.GETATTR and _at_home(path) == OWN_TERMINAL:
+            self._hold(head, path)
+        elif head.opcode == Opcode.OPEN and _at_home(path) == OWN_TERMINAL and _is_probe(head.pid, flags):
+            self._fail(head.unique, errno.ENXIO)
         elif head.opcode == Opcode.RELEASE:
             self._contents.pop(int.from_bytes(body[:8], "little"), None)
             self._reply(head.unique)
@@ -140,6 +153,10 @@ class HomePaths(RecallMount):
 
 def _at_home(path: Path) -> str:
     return str(path).removeprefix(STAND_INS) or "/dev"
+
+
+def _is_probe(tid: int, flags: int) -> bool:
+    return bool(flags & os.O_NONBLOCK) and read_profile(tid).probes_terminal
 
 
 def _cover_caller(tid: int) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 from migrated.core.reasons.staying import Why
 from migrated.guest.covers.home_paths import HomePaths
 from migrated.guest.covers.recall_mount import Enter, in_jail
-from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, SERVED, STAND_INS, needs_home
+from migrated.jail.served_paths import ANCESTORS, OWN_TERMINAL, PROCESS_FILES, SERVED, STAND_INS, needs_home
 from migrated.linux import fs_syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import read_descriptors
@@ -46,7 +46,8 @@ class KernelMounts:
     async def cover(self, init_pid: int, *, has_proc: bool) -> None:
         """Cover /dev and /sys in the jail of `init_pid`.  With `has_proc`, `cover_proc` follows.  Raises OSError."""
         of_processes = [f"/proc/self/{name}" for name in PROCESS_FILES]
-        modes = dict.fromkeys(("", "/proc", "/proc/self", *ANCESTORS), stat.S_IFDIR | 0o555)
+        modes = dict.fromkeys(("", "/proc", "/proc/self", "/dev", *ANCESTORS), stat.S_IFDIR | 0o555)
+        modes[OWN_TERMINAL] = stat.S_IFREG | 0o666  # the open of a device would make no request
         modes |= {
             path: os.lstat(path).st_mode
             for path in (*proc_covers(), *of_processes, *(_TO_LAST_PID if has_proc else ()))
@@ -62,9 +63,9 @@ class KernelMounts:
 
         await in_jail(init_pid, mount)
 
-    async def cover_proc(self, init_pid: int, ancestors: Mapping[str, str]) -> None:
+    async def cover_proc(self, init_pid: int, own: Mapping[str, str]) -> None:
         """After `cover`: apply `proc_covers` and these, as a placed job does itself.  Raises OSError."""
-        covers = {**proc_covers(), **ancestors, _TO_LAST_PID[-1]: _TO_LAST_PID[-1]}
+        covers = {**proc_covers(), **own, _TO_LAST_PID[-1]: _TO_LAST_PID[-1]}
 
         def mount() -> None:
             with contextlib.ExitStack() as opened:

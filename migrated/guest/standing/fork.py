@@ -19,7 +19,7 @@ from migrated.guest.standing.temporaries import JailTemporaries, JobTemporaries,
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.messages import JailReady, ReleaseBody
-from migrated.jail.served_paths import ancestors_of
+from migrated.jail.served_paths import covers_of
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import placed_entry_for
@@ -79,7 +79,7 @@ class ForkBodyMaker(BodyMaker):
             program = self.temporaries.adapt(program)
         if has_core_program():  # see policies/core_dumps.py
             program.rlimits[resource.RLIMIT_CORE] = NO_DUMP_LIMIT, NO_DUMP_LIMIT
-        covers = ancestors_of(program) | (self.temporaries.covers if self.temporaries else {})
+        covers = covers_of(program) | (self.temporaries.covers if self.temporaries else {})
         try:
             return self._jail.start(
                 _without_avx512(program) if arrival.prepare.hides_avx512 else program,

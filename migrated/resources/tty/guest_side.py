@@ -96,6 +96,8 @@ class GuestTerminal(GuestSide):
                     terminal.set_modes(modes)
                 if size is not None and master >= 0:
                     write_size(master, size)
+                if foreground is False and terminal is not None:
+                    terminal.sink.discard()
                 if foreground is not None:
                     self.guest.jail.request(SetForeground(foreground))
             case EndOfInput() | Broken() if terminal is not None and message.relay == terminal.sink.relay:

@@ -2,7 +2,7 @@
 
 A body that is blocked reading gets input at once.  Any other body may be polling, so it gets what no other process has
 read after a moment, unless that may be meant for another process, or the job is a worker of a process at home.  Input
-that is unread when the body ends is put back.
+that is unread when the job ends or leaves the foreground is put back.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ class HomeTerminalSource(OnDemand):
         self._in_foreground = in_foreground
         self._pids = pids
         self._sent = bytearray()
+        self.left_bytes = 0
+        """How much of the acknowledged input the body has not read, as the host has last said."""
         super().__init__(relay, fd, post, terminal=True, paused=True)
 
     def handle_reply(self, answer: InputAnswer) -> None:
@@ -56,8 +58,15 @@ class HomeTerminalSource(OnDemand):
                 self._announce_again()
             elif isinstance(answer, TerminalInputUnread) and not self.ended:
                 with contextlib.closing(self):
-                    if (count := answer.count + self._in_flight) > 0 and self._sent and self._in_foreground():
-                        type_in_front(self.fd, bytes(self._sent[-count:]))
+                    self.left_bytes = answer.count
+                    self.put_back()
+
+    def put_back(self) -> None:
+        """Return the unread input to the terminal, for its next reader.  The body must not get it any more."""
+        sent, self._sent = self._sent, bytearray()
+        with contextlib.suppress(OSError, termios.error):  # it is hung up
+            if (count := self.left_bytes + self._in_flight) > 0 and sent and not self.ended:
+                type_in_front(self.fd, bytes(sent[-count:]))
 
     def interrupted(self) -> None:
         """Forget the input sent so far, as a key has generated a signal.  Does nothing with NOFLSH (termios(3))."""

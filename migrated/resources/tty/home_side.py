@@ -30,6 +30,7 @@ from migrated.resources.tty.internal_ptys import emptied_terminals
 from migrated.resources.tty.job_control import TerminalJobControl
 from migrated.resources.tty.messages import (
     CONTENTS_KIND,
+    InputLeft,
     ModesChanged,
     RelayedTerminal,
     TerminalContents,
@@ -39,7 +40,7 @@ from migrated.resources.tty.messages import (
 from migrated.resources.tty.other_readers import reader_elsewhere
 from migrated.resources.tty.return_side import ReturningTerminals
 from migrated.resources.tty.status_flags import unusual_flags
-from migrated.wire.messages import Message, Prepare
+from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -49,7 +50,7 @@ _STDERR = 2
 
 
 class HomeTerminal(HomeSide):
-    handles = (ModesChanged,)
+    handles = (ModesChanged, InputLeft)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -79,6 +80,7 @@ class HomeTerminal(HomeSide):
             self._is_foreground = self._job.is_in_foreground()
         prepare.jail |= {
             "ctty": self._is_controlling,
+            "lacks_terminal": not self._is_controlling and self.home.tree.facts.tty_device != 0,
             "foreground": self._is_foreground and self._is_controlling,
             "tty_index": self._index(),
         }
@@ -135,6 +137,10 @@ class HomeTerminal(HomeSide):
 
         Modes apply to the output that follows them, such as a password prompt, and not to what came before.
         """
+        if isinstance(message, InputLeft):
+            if (source := self._source) is not None:
+                source.left_bytes = message.count
+            return
         assert isinstance(message, ModesChanged)
         relay = self.home.relays.terminal
         if not self._deferred and (relay is None or relay.sink is None or relay.sink.is_written):
@@ -165,12 +171,24 @@ class HomeTerminal(HomeSide):
         if is_foreground and known is not None and (state := self._read_state()) is not None:
             change.modes = None if are_alike(known, state) else state
             change.size = None if known.size == state.size else state.size
+        if change.foreground is False and (source := self._source) is not None:
+            source.put_back()  # the host drops its copy
         if change != TerminalSet():
             post(change)
         (relay.source.resume if is_foreground else relay.source.pause)()
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
         return contextlib.closing(ReturningTerminals(self.home, back))
+
+    def ending(self, ended: BodyEnded | None) -> AbstractContextManager[None]:
+        if (source := self._source) is not None:  # the host of a killed job may report nothing more
+            source.put_back()
+        return contextlib.nullcontext()
+
+    @property
+    def _source(self) -> HomeTerminalSource | None:
+        relay = self.home.relays.terminal
+        return relay.source if relay is not None and isinstance(relay.source, HomeTerminalSource) else None
 
     async def _set_modes_after_output(self, state: TerminalState) -> None:
         if self._is_foreground:

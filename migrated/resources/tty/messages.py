@@ -55,6 +55,13 @@ class ModesChanged(Message, tag="ModesChanged"):
     terminal: TerminalState
 
 
+class InputLeft(Message, tag="InputLeft"):
+    """The host's terminal now holds this many bytes that the body has not read."""
+
+    is_effect = False
+    count: int
+
+
 class RelayedTerminal(Section):
     """The state of home's terminal; None without one, or when it is hung up."""
 

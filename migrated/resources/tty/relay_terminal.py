@@ -11,6 +11,7 @@ import termios
 from collections.abc import Callable
 
 from migrated.linux.poll import readable
+from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Post, Sink, Source
 from migrated.relay.messages import TerminalInputFlushed
 from migrated.relay.termios import (
@@ -20,10 +21,11 @@ from migrated.relay.termios import (
     as_relay,
     home_state,
     read_state,
+    take_input,
     without_returns,
     write_modes,
 )
-from migrated.resources.tty.messages import ModesChanged
+from migrated.resources.tty.messages import InputLeft, ModesChanged
 
 _NEWLINE_WAIT_S = 0.02
 
@@ -70,11 +72,14 @@ class GuestTerminalSink(Sink):
 
     Under EXTPROC a read returns everything queued, and only a lone end-of-file character means end of file.  So the
     next line is written only when the body has read the previous one.
+
+    Home is told how much is unread, since it cannot ask once the job has been killed.
     """
 
     def __init__(self, relay: int, fd: int, slave: int, post: Post) -> None:
         super().__init__(relay, fd, post)
         self._slave = slave
+        self._left_bytes = 0
         self._reads = select.epoll()  # every read of the slave wakes the master's writers (n_tty_check_unthrottle)
         self._reads.register(fd, select.EPOLLOUT | select.EPOLLET)
 
@@ -83,6 +88,14 @@ class GuestTerminalSink(Sink):
         if self.fd >= 0:
             self._reads.poll(0)
             self._writable()
+
+    def discard(self) -> None:
+        """Drop all unread input, which home has given to the job's successor in the foreground."""
+        self.unwritten()
+        if self._left_bytes:
+            with contextlib.suppress(OSError, termios.error):  # it is hung up
+                take_input(self._slave)
+        self.resume()
 
     def close(self) -> None:
         """Forget what is queued and close the description."""
@@ -99,6 +112,15 @@ class GuestTerminalSink(Sink):
                 line = re.match(rb"[^\n%s]*\n?" % re.escape(modes[6][termios.VEOF]), data)
                 data = line[0] if line and line[0] else data[:1]
         return os.write(self.fd, data)
+
+    def _writable(self) -> None:
+        super()._writable()
+        before, self._left_bytes = self._left_bytes, 0
+        with contextlib.suppress(OSError):  # it is hung up
+            self._left_bytes = unread_bytes(self._slave) if self.fd >= 0 and readable([self._slave], 0) else 0
+        if self._left_bytes != before:
+            self._post(InputLeft(self._left_bytes))
+        self._watch(bool(self._buffer or self._left_bytes))
 
     def _watch(self, wanted: bool) -> None:
         if wanted and not self._watched:

@@ -196,11 +196,6 @@ CASES = {
         "0",
         f"select.select([9], [], [], 30)[0] and {UNREAD} == 4",
     ],
-    "no-terminal": [
-        f"parent (ends := os.openpty()), {TAKE_TERMINAL}",
-        "0",
-        "libc.open(b'/dev/tty', 0) > 0",
-    ],
     "terminal-number": [
         "(first := os.openpty()), (ends := os.openpty()), [*map(os.close, (*first, ends[0]))], "
         "(device := os.fstat(ends[1]).st_rdev)",
@@ -270,7 +265,6 @@ NOT_AWAY_AT_THE_END = {
     "all-processors",
     "lost-time",
     "closed-file",
-    "lost-input",
     "spanning-mremap",
     "overtaking-signal",
 }
@@ -494,15 +488,6 @@ def last_write(trial):
         trial.step("(fd := os.open(path, os.O_WRONLY))")
         trial.move()
     return trial.step("os.write(fd, b'a')") == "EPIPE"
-
-
-@case("lost-input", f"share((ends := os.openpty())[1]), {TAKE_TERMINAL}, os.write(ends[0], b'a\\n')")
-def lost_input(trial):
-    trial.move()
-    trial.step("select.select([9], [], [])")
-    trial.kill()
-    trial.until_no_guest()
-    return trial.step(python("select.select([copy(PARENT, 9)], [], [], 0)[0]"))
 
 
 @case("empty-packet")

@@ -172,6 +172,16 @@ def test_killing_the_held_process_kills_the_body(lab: Cluster, home: Node) -> No
     lab.wait_for(lambda: ended_on(lab.nodes[2]) > before, "the body's end", 5)
 
 
+@pytest.mark.parametrize("use", ["test -c /dev/tty", ": >/dev/tty"])
+def test_a_job_without_a_descriptor_for_its_terminal_comes_home_to_use_it(home: Node, use: str) -> None:
+    screen = Screen(home, USER)
+    try:
+        screen.type(f'mosrun -2 bash -c "{WHERE}; {use} && {WHERE}" </dev/null 2>&1 | tr a-z A-Z\n')
+        assert screen.expect("HOME\r\n").endswith("AWAY\r\nHOME\r\n")
+    finally:
+        screen.close()
+
+
 def test_the_keys_of_a_terminal_stop_continue_and_end_a_job(home: Node) -> None:
     screen = Screen(home, USER)
     try:

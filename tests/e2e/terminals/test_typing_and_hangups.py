@@ -41,6 +41,38 @@ def test_what_is_typed_ahead_is_for_the_shell(home: Node, screen: Screen, goes_o
     screen.expect("56\r\n")
 
 
+@pytest.mark.parametrize("name", ["KILL", "STOP"])
+def test_what_is_typed_ahead_is_for_the_shell_after_a_signal(home: Node, screen: Screen, name: str) -> None:
+    pid = deaf_job(screen)
+    screen.type("echo $((6 * 7))\necho $((7 * 8))\n")
+    screen.expect("keys have come")
+    home.run(["kill", f"-{name}", str(pid)])
+    screen.expect("42\r\n")
+    screen.expect("56\r\n")
+    screen.type("kill -USR1 %1 && fg; echo $((8 * 9))\n")
+    screen.expect("72\r\n")
+    screen.type("echo $((9 * 9))\n")
+    assert "42" not in screen.expect("81\r\n").split()
+
+
+def test_what_a_killed_job_has_read_is_not_for_the_shell(home: Node, screen: Screen) -> None:
+    pid = script_away(screen, "read line; echo got $line; exec sleep 600")
+    home.run(["kill", "-USR1", str(pid)])
+    screen.type('word=secret\necho "<$word>" $((6 * 7))\n')
+    screen.expect("got word")
+    home.run(["kill", "-KILL", str(pid)])
+    assert screen.expect(" 42").endswith("<> 42")
+
+
+def test_a_job_without_a_descriptor_for_its_terminal_comes_home_to_ask(home: Node, screen: Screen) -> None:
+    where = "grep -c ^Seccomp:.0 /proc/self/status"
+    script = f'a=$(bash -c "{where}"); read b </dev/tty; echo "$b at home: $a $({where})" >/dev/tty'
+    pid = script_away(screen, script, "</dev/null 2>&1 | cat")
+    home.run(["kill", "-USR1", str(pid)])
+    screen.type("yes\n")
+    screen.expect("yes at home: 0 1")
+
+
 def test_ctrl_c_discards_what_was_typed_ahead(screen: Screen) -> None:
     screen.type("stty -noflsh\n")
     deaf_job(screen)
