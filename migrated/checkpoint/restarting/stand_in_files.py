@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 
 from msgspec.structs import replace
 
@@ -17,6 +18,7 @@ from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
 
 _MEMFD, _MEMFD_NAME_BYTES = "/memfd:", 249
+_OF_TMPFILE = re.compile(r"#\d+")
 
 
 class StandInFiles:
@@ -71,9 +73,10 @@ class StandInFiles:
 def _deleted_at(path: str) -> int | None:
     """A deleted file on the same file system, so that a large one takes no memory.  If possible, of the same name."""
     with contextlib.suppress(OSError):
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o700)
-        os.unlink(path)
-        return fd
+        if not _OF_TMPFILE.fullmatch(os.path.basename(path)):  # the job may still give such a file a name
+            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o700)
+            os.unlink(path)
+            return fd
     with contextlib.suppress(OSError):
         return os.open(os.path.dirname(path), os.O_RDWR | os.O_TMPFILE, 0o700)
     return None
