@@ -8,10 +8,8 @@ Each wrapper raises OSError with the kernel's errno; none of them keeps state or
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import os
 import struct
-import termios
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -45,7 +43,6 @@ _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
 _HANDLE: Final = struct.Struct("=Ii")
 _HANDLE_BYTES: Final = 128
-_ATTRIBUTE_BYTES: Final = 1 << 16
 _AT_RECURSIVE: Final = 0x8000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
@@ -59,7 +56,7 @@ _SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT, _SYS_FSPICK = 430, 431, 432, 433
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _STATFS_WORDS: Final = 32
 _TIMESPECS: Final = struct.Struct("=qqqq")
-MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
+MODIFY, ATTRIB, CLOSE_WRITE, MOVED, CREATE, DELETE = 0x2, 0x4, 0x8, 0xC0, 0x100, 0x200
 DIRECTORY_EVENTS: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # IN_ONLYDIR
 
 
@@ -212,37 +209,13 @@ def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
             data = os.read(fd, _EVENTS_BYTES)
         except BlockingIOError:
             return
-        for number, mask, _, name in inotify_events_in(data):
-            yield number, mask, name
+        at = 0
+        while at < len(data):
+            number, mask, _, length = _EVENT.unpack_from(data, at)
+            at += _EVENT.size + length
+            yield number, mask, data[at - length : at].rstrip(b"\0")
         if len(data) < _EVENTS_BYTES // 2:
             return  # a short read: the queue is empty
-
-
-def waiting_inotify_events(fd: int) -> Iterator[tuple[int, int, int, bytes]]:
-    """Read the queued events from an `fd` that may be blocking: watch descriptor, mask, cookie and name of each."""
-    size = waiting_bytes(fd)
-    return inotify_events_in(os.read(fd, size) if size else b"")
-
-
-def inotify_events_in(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
-    """The watch descriptor, mask, cookie and name of each event in data read from an inotify descriptor."""
-    at = 0
-    while at < len(data):
-        number, mask, cookie, length = _EVENT.unpack_from(data, at)
-        at += _EVENT.size + length
-        yield number, mask, cookie, data[at - length : at].rstrip(b"\0")
-
-
-def waiting_bytes(fd: int) -> int:
-    """The number of bytes ready to be read (FIONREAD)."""
-    return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))[0])
-
-
-def getxattr_once(path: str, name: str) -> bytes:
-    """getxattr(2) in a single call.  os.getxattr calls again when the value is longer than it has guessed."""
-    value = ctypes.create_string_buffer(_ATTRIBUTE_BYTES)
-    size = _check(libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)
-    return value.raw[:size]
 
 
 def handle_of(fd: int) -> tuple[int, bytes]:

@@ -32,7 +32,6 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "fstatfs": (c_int, [c_int, c_void_p]),
     "getauxval": (c_ulong, [c_ulong]),
     "getdents64": (c_ssize_t, [c_int, c_void_p, c_size_t]),
-    "getxattr": (c_int, [c_char_p, c_char_p, c_void_p, c_size_t]),
     "inotify_add_watch": (c_int, [c_int, c_char_p, c_uint]),
     "inotify_init1": (c_int, [c_int]),
     "inotify_rm_watch": (c_int, [c_int, c_int]),

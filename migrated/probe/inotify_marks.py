@@ -13,13 +13,10 @@ INOTIFY_LINK = "anon_inode:inotify"
 
 
 class Mark(NamedTuple):
-    """One inotify watch: watch descriptor, device in the kernel's encoding, inode number and file handle."""
+    """One inotify watch: the device in the kernel's encoding, and the inode number."""
 
-    number: int
     device: int
     inode: int
-    handle_type: int
-    handle: bytes
 
 
 def inotify_descriptors(pid: int) -> list[int]:
@@ -33,24 +30,14 @@ def inotify_descriptors(pid: int) -> list[int]:
     return found
 
 
-def watched_kinds(pid: int, number: int) -> int:
-    """The union of the masks of the watches of inotify descriptor `number` of `pid`; 0 if it is gone."""
-    kinds = 0
-    with contextlib.suppress(OSError):
-        for line in fdinfo_lines(pid, number):
-            if line.startswith("inotify "):
-                kinds |= int(inotify_watch(line)["mask"], 16)
-    return kinds
+def has_watches(pid: int, number: int) -> bool:
+    """Whether inotify descriptor `number` of `pid` has any; False if it is gone."""
+    return bool(read_marks(pid, number))
 
 
 def read_marks(pid: int, number: int) -> set[Mark]:
     """The watches of inotify descriptor `number` of `pid`; empty if it is gone."""
-    marks = set()
     with contextlib.suppress(OSError):
-        for line in fdinfo_lines(pid, number):
-            if line.startswith("inotify ") and "f_handle:" in line:
-                fields = inotify_watch(line)
-                numbers = (int(fields[name], 16) for name in ("wd", "sdev", "ino", "fhandle-type"))
-                number, device, inode, handle_type = numbers
-                marks.add(Mark(number, device, inode, handle_type, bytes.fromhex(fields["f_handle"])))
-    return marks
+        watches = (inotify_watch(line) for line in fdinfo_lines(pid, number) if line.startswith("inotify "))
+        return {Mark(int(fields["sdev"], 16), int(fields["ino"], 16)) for fields in watches}
+    return set()

@@ -10,7 +10,7 @@ from typing import Self
 from migrated.linux import fs_syscalls
 from migrated.linux.limits.notify_account import inotify_instance
 
-_CLOSE_WRITE, _PATIENCE_S = 8, 30
+_PATIENCE_S = 30
 
 
 class CloseWatch:
@@ -18,7 +18,7 @@ class CloseWatch:
 
     def __init__(self, directory: Path) -> None:
         self._fd = inotify_instance()
-        fs_syscalls.inotify_add_watch(self._fd, str(directory), _CLOSE_WRITE)
+        fs_syscalls.inotify_add_watch(self._fd, str(directory), fs_syscalls.CLOSE_WRITE)
 
     def __enter__(self) -> Self:
         return self
@@ -30,5 +30,5 @@ class CloseWatch:
         """Their names, since the last call."""
         names: list[str] = []
         while select.select([self._fd], [], [], _PATIENCE_S if len(names) < at_least else 0)[0]:
-            names += [os.fsdecode(name) for *_, name in fs_syscalls.waiting_inotify_events(self._fd)]
+            names += [os.fsdecode(name) for *_, name in fs_syscalls.inotify_events(self._fd)]
         return names

@@ -33,7 +33,6 @@ from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_in
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
@@ -81,7 +80,6 @@ class Lab:
         held: HeldRequests | None = None,
         lookups: LookupJournal | None = None,
         fence: FileFence | None = None,
-        old_events: InotifyBacklog | None = None,
         news: InvalidationOrder | None = None,
     ) -> None:
         self.away = away
@@ -104,7 +102,6 @@ class Lab:
             undo,
             lookups,
             fence,
-            old_events,
         )
         at_home.close()
         fuse_fd = open_device()

@@ -29,7 +29,6 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
@@ -58,7 +57,6 @@ def fork_server(
     undo: UndoControl | None = None,
     lookups: LookupJournal | None = None,
     fence: FileFence | None = None,
-    old_events: InotifyBacklog | None = None,
     reconnect: Callable[[], ssl.SSLSocket] | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
@@ -81,13 +79,11 @@ def fork_server(
             undo=undo,
             lookups=lookups,
             fence=fence,
-            old_events=old_events,
         )
         return 0
 
     keep = [stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])]
     keep += () if inherited is None else inherited.for_server
-    keep += () if old_events is None else old_events.descriptors
     keep += () if undo is None else undo.for_server
     return _fork(keep + ([] if news is None else [news.asked, news.tell]), work)
 

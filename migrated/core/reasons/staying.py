@@ -199,9 +199,7 @@ class Why(Catalog):
     PIDFD_OF_OTHER = "descriptor {fd} is the pidfd of process {other}, which stays", _PARENT
     SHARED_EVENTFD = "descriptor {fd} is an eventfd that process {other}, which stays, has as well", _PARENT
     SHARED_INOTIFY = "it shares an inotify instance with process {other}, which stays", _PARENT
-    WATCHES_READS = "descriptor {fd} watches for files being opened or read", _CLOSE
-    WATCHES_BY_SIGNAL = "descriptor {fd} is a directory whose changes send it a signal", _CLOSE
-    WATCHES_ONCE = "descriptor {fd} has an inotify watch that fires only once", "It can move once that watch has fired."
+    WATCHES_FILES = "descriptor {fd} watches files for changes", _CLOSE
     UNREAD_INOTIFY = "it has inotify events to read first", _MOMENT
 
     # Pipes and terminals.

@@ -6,7 +6,6 @@ A malformed request gets an error reply.
 from __future__ import annotations
 
 import errno
-import os
 import time
 from collections.abc import Callable
 from typing import Final
@@ -27,10 +26,8 @@ from migrated.mfs.protocol.fuse_init import (
     parse_init,
 )
 from migrated.mfs.protocol.fuse_structs import (
-    COPY_FILE_RANGE_IN,
     FORGET_IN,
     HEADER,
-    RELEASE_IN,
     REPLY_HEADER,
     Header,
     WireError,
@@ -55,8 +52,6 @@ from migrated.mfs.protocol.root_mark import is_roots
 from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_directory, prefetch_paths
-from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
-from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_operations import CompilerOperations
 from migrated.mfs.server.undo.fence import FENCED, FileFence, job_of
@@ -131,7 +126,6 @@ class ServedConnection:
         self._has_revealed = False
         self._operations = _OPERATIONS
         self._compilers: CompilerOperations | None = None
-        self._replay_operations = _OPERATIONS | ReplayOperations(session.inotify_log).operations
 
     @property
     def full(self) -> bool:
@@ -193,15 +187,12 @@ class ServedConnection:
         if compilers is not None:
             header = compilers.prepare(header, body)
             opcode = header.opcode
-        changes = opcode == Opcode.WRITE or (header.uid != REPLAY_UID and changes_something(opcode, body))
-        is_ordered = compilers is None and opcode not in _NOT_ORDERED and header.uid != REPLAY_UID
+        changes = opcode == Opcode.WRITE or changes_something(opcode, body)
+        is_ordered = compilers is None and opcode not in _NOT_ORDERED
         if watch is not None and is_ordered and opcode not in ASKS_ATTRIBUTES:
             watch.poll()  # or earlier events would be taken for the request's own, or for newer than its reply
         if changes and self.before_change is not None:
             self.before_change()
-        is_logged = session.inotify_log.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
-        if is_logged:
-            session.inotify_log.collect()
         session.nodes.trim(len(session.files) + len(session.directories) + (undo.descriptors if undo else 0))
         self._reply_at = self._used
         if (changes or opcode in FENCED) and self._is_fenced(header, message, body, changes=changes):
@@ -210,8 +201,6 @@ class ServedConnection:
             self._perform(header, body)
         elif not undo.carry_out(header, body, self._perform, changes=changes):
             self._refuse(header, body)
-        if is_logged:
-            self._skip_own_events(header, body)
         if watch is None:
             return
         own = (header.nodeid, changed_names(opcode, body)) if changes else (0, [])
@@ -255,18 +244,6 @@ class ServedConnection:
         """Fail a request of a job behind the fence. After any other error, a lookup would unmount its name."""
         if header.opcode != Opcode.WRITE or not ops_files.write_refused(self.session, body):
             self._fail(header, errno.EINTR if header.opcode == Opcode.LOOKUP else errno.EIO)
-
-    def _skip_own_events(self, header: Header, body: memoryview) -> None:
-        """Update the inotify log after a request, leaving out the events that the request itself caused."""
-        chronicle = self.session.inotify_log
-        if names := changed_names(header.opcode, body):
-            chronicle.collect_except_names(names)
-        elif header.opcode == Opcode.COPY_FILE_RANGE and len(body) >= COPY_FILE_RANGE_IN.size:
-            chronicle.collect_except_file(COPY_FILE_RANGE_IN.unpack(body).nodeid_out, MODIFY | ATTRIB)
-        elif header.opcode != Opcode.RELEASE:
-            chronicle.collect_except_file(header.nodeid, MODIFY | ATTRIB)
-        elif len(body) >= RELEASE_IN.size and (args := RELEASE_IN.unpack(body)).fh and args.flags & os.O_ACCMODE:
-            chronicle.collect_except_file(header.nodeid, CLOSE_WRITE)
 
     def _add_messages(self, asides: bytearray) -> None:
         end = self._used + len(asides)
@@ -317,7 +294,7 @@ class ServedConnection:
                 else:
                     self._reply(header, size, 0)
                 return True
-            operation = (self._operations if header.uid != REPLAY_UID else self._replay_operations).get(opcode)
+            operation = self._operations.get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)
             elif opcode == Opcode.INIT:
@@ -329,7 +306,7 @@ class ServedConnection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED or header.unique == NO_ANSWER:
                 return True
-            if opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID and session.directory_prefetch_budget:
+            if opcode in MAKES_OR_REMOVES_NAMES and session.directory_prefetch_budget:
                 prefetch_directory(session, header.nodeid)
             if session.ahead:
                 self._add_messages(session.ahead)

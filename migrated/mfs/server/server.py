@@ -33,7 +33,6 @@ from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.server.impersonation import Impersonator
-from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.open_fd_access import Grants
 from migrated.mfs.server.session import ServerSession
@@ -75,7 +74,6 @@ def serve(
     socket_files: socket.socket | None = None,
     news: InvalidationOrder | None = None,
     common: Sequence[SharedDescription] = (),
-    old_events: InotifyBacklog | None = None,
     kernel_files: Sequence[int] = (),
     digests: DigestTable | None = None,
     inherited: InheritedFiles | None = None,
@@ -103,8 +101,8 @@ def serve(
     * `job_files` lets the placer close the files of one job (see standing/job_files).
     * `closed_files` lends the files that the guest has open for writing on arrival, and is told of their close.
     * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
-    * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
-      invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
+    * For `socket_files`, `news`, `common` and `inherited`, see the modules socket_files,
+      invalidation_order, shared_descriptions and inherited_files.
     """
     options = options or ServerConfig()
     _make_room_for_descriptors(stream.fileno())
@@ -126,8 +124,6 @@ def serve(
         session.offers = ContentOffers(digests)
     if inherited is not None:
         session.inherited = ServedInheritance(inherited, session.nodes)
-    if old_events is not None:
-        session.inotify_log.old = old_events
     if socket_files is not None:
         session.socket_files = SocketFiles(socket_files, session.nodes)
         if session.watch is not None:

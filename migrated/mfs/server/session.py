@@ -36,7 +36,6 @@ from migrated.mfs.server.caching.write_credits import Credits
 from migrated.mfs.server.home_mounts import HomeMounts
 from migrated.mfs.server.impersonation import Impersonator, is_searched_alike
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
-from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
@@ -125,7 +124,6 @@ class ServerSession:
         elif kept_s and asker is not None:
             keeper = multi_user_table(kept_s)
         self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
-        self.inotify_log = InotifyLog(self.nodes)
         self.closed_files: socket.socket | None = None
         self.socket_files: SocketFiles | None = None
         self.inherited: ServedInheritance | None = None
@@ -182,7 +180,6 @@ class ServerSession:
         self.files.clear()
         self.directories.clear()
         self.nodes.close()
-        self.inotify_log.close()
         if self.watch is not None:
             self.watch.close()
         if self.dir_leases is not None:

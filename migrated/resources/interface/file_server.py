@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
-from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.shared_descriptions import SharedDescription
 
@@ -20,7 +19,6 @@ class FileServerArguments(TypedDict, total=False):
     socket_files: socket.socket
     kernel_files: Sequence[int]
     locks: Locks
-    old_events: InotifyBacklog
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
+from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
 from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages, split_messages
@@ -28,7 +28,6 @@ from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.refresh import refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
-from migrated.mfs.server.inotify_log import CLOSE_WRITE
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 from migrated.mfs.server.standing.mapped_files import SearchingOrder
 from migrated.mfs.server.standing.order import StandingOrder

@@ -16,11 +16,10 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.disks.file_systems import file_system_of
-from migrated.linux.fs_syscalls import ATTRIB, MODIFY
+from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.linux.procfs import open_own_mountinfo
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import is_settled
-from migrated.mfs.server.inotify_log import CLOSE_WRITE
 from migrated.probe.file_users import is_installed
 
 MAX_FILES: Final = 1024

@@ -49,15 +49,6 @@ def program(text: str, *prefix: str, pass_fds: tuple[int, ...] = (), at_end: str
             process.stdin.close()
 
 
-def test_a_directory_that_signals_its_changes_is_refused() -> None:
-    with (
-        program("os.open('/usr', 0)") as plain,
-        program("import fcntl; fcntl.fcntl(os.open('/usr', 0), fcntl.F_NOTIFY, fcntl.DN_CREATE)") as watching,
-    ):
-        assert survey(plain).reasons == []
-        assert [reason.code for reason in survey(watching).reasons] == ["watches-by-signal"]
-
-
 WALKER = f"""exec {sys.executable} -S -c 'import os; os.open("fifo", 0, dir_fd=os.open(".", 0))'"""
 
 
