@@ -77,7 +77,7 @@ class RecallRule(NamedTuple):
 RULES: Final = {
     Cause.MAPPING: RecallRule("it was about to map {name}, which another process uses"),
     Cause.MAPPED: RecallRule("another process opened {name}, which it has mapped shared"),
-    Cause.SYSTEM_V: RecallRule("it was about to look up a System V object of its home node"),
+    Cause.SYSTEM_V: RecallRule("it was about to use a System V object"),
     Cause.MESSAGE_QUEUE: RecallRule("it was about to use the name of a POSIX message queue"),
     Cause.IO_URING: RecallRule("it was about to create an io_uring", errno.ENOSYS, is_optional=True),
     Cause.AMX: RecallRule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP),

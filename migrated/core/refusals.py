@@ -17,12 +17,8 @@ def of_child(pid: int, reason: Reason, lead: str = "its child process") -> Reaso
 
 
 def distinct(reasons: Iterable[Reason]) -> list[Reason]:
-    """Each reason once.  Of those that share a keyword, the one that is hardest to remove stays."""
-    kept: dict[str, Reason] = {}
-    for reason in reasons:
-        if reason not in kept or reason.code in LASTING:
-            kept[reason] = reason
-    return list(kept.values())
+    """Each reason once, also of those that share a keyword."""
+    return list(dict.fromkeys(reasons))
 
 
 def decisive(reasons: Sequence[Reason]) -> Reason:

@@ -52,7 +52,7 @@ _FORMAT: Final = struct.Struct("=HBBI")
 _IDS_MAX: Final = 200
 """The most ids that the filter lists: a conditional jump skips at most 255 instructions."""
 _PASSED_IF_INJECTED: Final = (
-    "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd semop semctl timer_create prctl arch_prctl exit "
+    "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd timer_create prctl arch_prctl exit "
     "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo "
     "execve socketpair setrlimit"
 )

@@ -169,7 +169,7 @@ _LANDLOCK: Final = Recall(Cause.SYSTEM_CALL, "use Landlock")
 
 # Memory.
 
-_MAP_SHARED, _MAP_ANONYMOUS, _MAP_HUGETLB, _MFD_HUGETLB, _SHM_HUGETLB, _MCL_FUTURE = 0x1, 0x20, 0x40000, 0x4, 0x800, 0x2
+_MAP_SHARED, _MAP_ANONYMOUS, _MAP_HUGETLB, _MFD_HUGETLB, _MCL_FUTURE = 0x1, 0x20, 0x40000, 0x4, 0x2
 _HUGE_PAGES: Final = Recall(Cause.SYSTEM_CALL, "use reserved huge pages")
 _MMAP: Final = ByArgument(
     3,
@@ -216,13 +216,7 @@ _PROTECTION_KEY: Final = Recall(Cause.NAMESPACE, "use a memory protection key")
 """No move carries a key.  One that was allocated at home is still allocated in the deputy."""
 _PKEY_MPROTECT: Final = ByArgument(3, {(INT,): ANYWHERE}, _PROTECTION_KEY)  # with the key -1 it is mprotect(2)
 
-# System V IPC.  The guest shim lets a call run whose id is that of an object in the jail.
-
 _SYSTEM_V: Final = Recall(Cause.SYSTEM_V)
-_IPC_PRIVATE = 0
-_NEW_OBJECT: Final = Recall(Cause.PRECAUTION, "create a System V object")
-_SYSTEM_V_KEY: Final = ByArgument(0, {(_IPC_PRIVATE,): _NEW_OBJECT}, _SYSTEM_V)
-_SHMGET: Final = _if_any(2, _SHM_HUGETLB, _HUGE_PAGES, _SYSTEM_V_KEY)
 
 # Files.
 
@@ -363,7 +357,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     26: ("msync", AT_HOME),
     27: ("mincore", ANYWHERE),
     28: ("madvise", _MADVISE),
-    29: ("shmget", _SHMGET),
+    29: ("shmget", _SYSTEM_V),
     30: ("shmat", _SYSTEM_V),
     31: ("shmctl", _SYSTEM_V),
     32: ("dup", ANYWHERE),
@@ -398,11 +392,11 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     61: ("wait4", ANYWHERE),
     62: ("kill", ByProcess(0, EMULATED)),
     63: ("uname", ANYWHERE),
-    64: ("semget", _SYSTEM_V_KEY),
+    64: ("semget", _SYSTEM_V),
     65: ("semop", _SYSTEM_V),
     66: ("semctl", _SYSTEM_V),
     67: ("shmdt", ANYWHERE),
-    68: ("msgget", _SYSTEM_V_KEY),
+    68: ("msgget", _SYSTEM_V),
     69: ("msgsnd", _SYSTEM_V),
     70: ("msgrcv", _SYSTEM_V),
     71: ("msgctl", _SYSTEM_V),

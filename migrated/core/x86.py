@@ -96,9 +96,6 @@ class Call(IntEnum):
     IOCTL = 16
     MREMAP = 25
     MADVISE = 28
-    SHMGET = 29
-    SHMAT = 30
-    SHMCTL = 31
     DUP2 = 33
     DUP3 = 292
     GETITIMER = 36
@@ -112,14 +109,6 @@ class Call(IntEnum):
     CLONE3 = 435
     RT_SIGTIMEDWAIT = 128
     CLOSE_RANGE = 436
-    SEMGET = 64
-    SEMOP = 65
-    SEMCTL = 66
-    SHMDT = 67
-    MSGGET = 68
-    MSGSND = 69
-    MSGRCV = 70
-    MSGCTL = 71
     EXECVE = 59
     EXECVEAT = 322
     EXIT = 60

@@ -72,8 +72,6 @@ class DumpRequest(msgspec.Struct, kw_only=True):
     file_locks: bool = True
     shell_job: bool = True
     connections: bool = False  # dump TCP connections; otherwise they are not touched: see images/tcp.py
-    system_v: bool = False  # dump the System V objects of the target's IPC namespace, which is also the caller's
-    system_v_shown: dict[str, list[int]] | None = None  # only these: see syscall_overrides.py
     timeout_s: int = 10  # CRIU's own: for freezing and collecting the tasks
     log_file: str = "dump.log"  # in images_dir
     log_level: int = 1  # errors only: every line costs a write
@@ -192,8 +190,6 @@ def _process_tree(pid: int) -> list[int]:
 
 
 def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -> int:
-    if request.system_v:
-        syscalls.unshare(syscalls.CLONE_NEWIPC)  # CRIU dumps a namespace only if it is not its own
     ours, theirs = worker_socketpair()
     inherit = _stream(request)
     # By default CRIU reads each open file for a build id, even one that the user may no longer read.
@@ -215,7 +211,7 @@ def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -
 
 @contextlib.contextmanager
 def _criu_access(request: DumpRequest) -> Iterator[None]:
-    """Let CRIU read the target's limits and seccomp state, and hide the System V objects that do not move.
+    """Let CRIU read the target's limits and seccomp state.
 
     Uses syscall_overrides.py.  If the target has seccomp filters of its own, this process takes on the target's real
     user and group ids instead, where needed.
@@ -223,7 +219,6 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:
         with overridden_syscalls(
-            request.system_v_shown,
             request.unscanned,
             request.hidden_fds,
             request.hidden_mappings,
@@ -231,7 +226,7 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
         ):
             yield
         return
-    if request.system_v_shown is None and syscalls.has_capability(syscalls.CAP_SYS_RESOURCE):
+    if syscalls.has_capability(syscalls.CAP_SYS_RESOURCE):
         yield
         return
     if request.freeze_cgroup:

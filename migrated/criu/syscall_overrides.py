@@ -2,8 +2,6 @@
 
 * prlimit(2): root without CAP_SYS_RESOURCE may query only processes whose ids all equal its own.  The answer comes from
   /proc/PID/limits, which any user can read.
-* shmctl(2), semctl(2), msgctl(2): CRIU dumps all System V objects of a namespace.  Those that do not migrate are hidden
-  from it, so that it does not read them either.
 * ptrace(2): under a filter itself, CRIU may neither suspend nor read the filters of other processes.  For the jail's
   filter, which every guest has, it need not: that does not hinder a dump, and no image may hold it (images/seccomp.py).
   So suspending appears to succeed, and reading finds no filter.  A process with filters of its own is dumped under its
@@ -21,7 +19,7 @@
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
 
 All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c,
-criu/ipc_ns.c, criu/sk-inet.c and criu/files-reg.c.
+criu/sk-inet.c and criu/files-reg.c.
 """
 
 from __future__ import annotations
@@ -63,9 +61,6 @@ _Ranges = Mapping[int, Sequence[Run]]
 _Numbers = Mapping[int, Collection[int]]
 _SYS_OPENAT, _SYS_LINKAT, _AT_FDCWD = 257, 265, 0xFFFF_FF9C
 _SYS_GETDENTS64, _DIRENT = 217, struct.Struct("=16xHx")  # d_reclen of struct linux_dirent64; the name follows
-_IPC_CALLS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
-"""shmctl, semctl, msgctl -> kind of object, index of the command argument, the command that reads one slot of the table
-(SHM_STAT), and the offset of the object count in the result of the next command (SHM_INFO)."""
 
 _SET_MODE_FILTER, _NEW_LISTENER = 1, 8
 _LOAD, _JUMP_IF_EQUAL, _JUMP_IF_SET, _RETURN = 0x20, 0x15, 0x45, 0x06
@@ -75,12 +70,9 @@ _NOTIFICATION = struct.Struct("QIIiIQ6Q")
 _ANSWER = struct.Struct("QqiI")
 _Answer = tuple[int, int, int]  # result, error, flags
 _CONTINUE: _Answer = (0, 0, 1)
-_STATUS_BYTES = 256  # more than any struct shmid_ds, semid_ds, msqid_ds
-_COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in common
 
 
 class _Omissions(NamedTuple):
-    shown: Mapping[str, Collection[int]]
     unscanned: _Ranges
     hidden: _Numbers
     unmapped: _Numbers
@@ -88,7 +80,6 @@ class _Omissions(NamedTuple):
 
 @contextlib.contextmanager
 def overridden_syscalls(
-    shown: Mapping[str, Collection[int]] | None,
     unscanned: _Ranges | None = None,
     hidden: _Numbers | None = None,
     unmapped: _Numbers | None = None,
@@ -98,7 +89,6 @@ def overridden_syscalls(
     """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
     Those processes must exit before the block ends.
-    `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
     `unscanned`: by PID, the ranges in which CRIU finds no pages.
     `hidden`: by PID, the descriptors that it does not find.  `unmapped`: the same for mappings, by their starts.
     `skips_links`: it makes no hard links.
@@ -107,12 +97,12 @@ def overridden_syscalls(
     reader, writer = os.pipe()
     server = threading.Thread(
         target=_serve,
-        args=(reader, _Omissions(shown or {}, unscanned or {}, hidden or {}, unmapped or {})),
+        args=(reader, _Omissions(unscanned or {}, hidden or {}, unmapped or {})),
         name="CRIU's questions",
     )
     server.start()  # before the filter, which it would inherit
     try:
-        wanted = dict.fromkeys(_IPC_CALLS, shown is not None) | {_SYS_GETDENTS64: bool(hidden)}
+        wanted = {_SYS_GETDENTS64: bool(hidden)}
         wanted[_SYS_LINKAT] = skips_links
         program = _filter([call for call in wanted if wanted[call]], scans=bool(unscanned), opens=bool(unmapped))
         os.write(writer, struct.pack("i", _listener(program)))
@@ -244,10 +234,8 @@ def _answer_all(listener: int, control_fd: int, omissions: _Omissions) -> None:
                 answer = _answer_poll(caller, arguments)
             elif call == _SYS_LINKAT:
                 answer = _answer_link(caller, arguments)
-            elif call == _SYS_PRLIMIT64:
-                answer = _answer_prlimit(caller, arguments, limits_of)
             else:
-                answer = _answer_ipc(caller, call, arguments, omissions.shown)
+                answer = _answer_prlimit(caller, arguments, limits_of)
             fcntl.ioctl(listener, _SEND, _ANSWER.pack(identifier, *answer))
 
 
@@ -324,24 +312,6 @@ def _open_without_mappings(listener: int, call: InterceptedCall, unmapped: _Numb
         os.lseek(copy.fileno(), 0, os.SEEK_SET)
         answer_with_descriptor(listener, call, copy.fileno(), cloexec=False)
     return True
-
-
-def _answer_ipc(caller: int, call: int, arguments: list[int], shown: Mapping[str, Collection[int]]) -> _Answer:
-    """Answer a shmctl, semctl or msgctl call so that CRIU sees only the System V objects in `shown`.
-
-    CRIU asks for the number of objects, then for the object in each slot of the kernel's table.
-    """
-    kind, at, stat_command, count_offset = _IPC_CALLS[call]
-    command, status = arguments[at], ctypes.create_string_buffer(_STATUS_BYTES)
-    if command not in (stat_command, stat_command + 1):
-        return _CONTINUE
-    result = libc.syscall(call, arguments[0], *[0] * (at - 1), command, status)
-    ids = shown.get(kind, ())
-    if command == stat_command:
-        return _CONTINUE if result in ids else (0, -errno.EINVAL, 0)
-    struct.pack_into("i", status, count_offset, len(ids))
-    _write(caller, arguments[at + 1], status.raw[:_COUNTS_BYTES])
-    return result, 0, 0
 
 
 def _answer_tcp_info(caller: int, arguments: list[int]) -> _Answer:

@@ -343,7 +343,7 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Deputy, kept: Sequenc
     _quietly(main.call, Call.RT_SIGACTION, signal.SIGCHLD, record.stack, 0, 8)
     for mapping in read_mappings(pid):
         # MADV_DONTNEED would not free these, and MADV_REMOVE would erase dormant memory for its other users.
-        if mapping.name.startswith("/SYSV") or mapping.is_shared_anonymous:
+        if mapping.is_shared_anonymous:
             _quietly(main.call, Call.MUNMAP, mapping.start, mapping.end - mapping.start)
     for start, end in _droppable(pid, record.own_ranges):
         for low, length, is_kept in split(start, end - start, kept):

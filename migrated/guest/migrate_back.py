@@ -108,10 +108,8 @@ class GuestCapture:
         """Build the answer to Capture.  Posts the tree's remaining output, and takes back its unread input."""
         states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
         answer = Captured(b"", {}, {}, {}, zombies=self._zombies)
-        departure = Departure(
-            list(states), answer, states=states, held={pid: one.threads for pid, one in self._snapshots.items()}
-        )
-        departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
+        departure = Departure(list(states), answer, states=states)
+        departure.room_bytes = _ROOM_BYTES
         if attachments is not None:
             departure.room_bytes, departure.attachments = sys.maxsize, attachments
         await self._guest.detach(departure)

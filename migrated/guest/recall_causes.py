@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Final
 
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
@@ -21,11 +20,9 @@ from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import in_vfork
 from migrated.probe.status import foreign_tracer
-from migrated.probe.sysv_ipc import objects
 from migrated.probe.tree_ids import TreeIds
 from migrated.wire.recall_messages import RecallWanted
 
-_SYSTEM_V_IDS_MAX: Final = 4096
 CallTable = Callable[[int], tuple[str, Rule]]
 """Gives the name and the rule of a system call, by its number."""
 
@@ -43,8 +40,6 @@ class RecallCauses:
         self._tree_pids = tree_pids
         self._own_ids = TreeIds(tree_pids)
         self._entry_for = entry_for
-        self._own_objects: set[tuple[str, int]] = set()
-        """System V objects that were found in the jail.  Looking for one takes a fork."""
 
     def request_for(self, call: InterceptedCall) -> RecallWanted | None:
         """The recall request for a call, or None if it may run on this host.  Raises OSError, ProcessGone."""
@@ -71,22 +66,8 @@ class RecallCauses:
         match verdict.cause:
             case Cause.MAPPING:
                 return new_mapping(call)
-            case Cause.SYSTEM_V if not name.endswith("get") and self._is_own_object(name[:3], call):
-                return None
             case Cause.COMMAND:
                 return recall_request(call.tid, verdict.cause, status["Name"])
             case Cause.PROGRAM_32_BIT:
                 return recall_request(call.tid, verdict.cause, os.readlink(f"/proc/{call.tid}/exe"))
         return recall_request(call.tid, verdict.cause, with_file(verdict.action.format(call=name), call))
-
-    def _is_own_object(self, kind: str, call: InterceptedCall) -> bool:
-        """Whether the call's first argument is the id of a "shm", "sem" or "msg" object in the jail."""
-        wanted = kind, call.integer(0)
-        if wanted in self._own_objects:
-            return True
-        if wanted[1] not in objects(kind, call.tid):
-            return False
-        if len(self._own_objects) >= _SYSTEM_V_IDS_MAX:
-            self._own_objects.clear()
-        self._own_objects.add(wanted)
-        return True

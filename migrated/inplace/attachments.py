@@ -1,4 +1,4 @@
-"""The contents of a returning tree's memfds and System V segments, which may be too large for a message.
+"""The contents of a returning tree's memfds, which may be too large for a message.
 
 The host sends them piece by piece ahead of the captured state, and home writes each into a new memfd.
 """

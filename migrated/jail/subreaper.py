@@ -73,7 +73,6 @@ from migrated.linux import seqpacket, syscalls
 from migrated.linux.fork_with_pid import fork_clear_of
 from migrated.linux.poll import readable
 from migrated.probe.sched_attributes import Attributes, write_attributes
-from migrated.probe.sysv_ipc import has_objects
 from omprotocol.errors import MosixError
 
 _OUTSIDE, _RESTORING, _BARRIER, _RELEASED, _RUNNING, _DEAD = (
@@ -354,7 +353,6 @@ class Subreaper:
             leave_memory=order.unscanned is not None,
             unscanned=order.unscanned or {},
             connections=True,
-            system_v=has_objects(),
             timeout_s=order.timeout_s,
         )
         taken = self._taken | set(_all_pids())

@@ -36,7 +36,7 @@ STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
 POLLS: Final = numbers_of("poll select epoll_wait pselect6 ppoll epoll_pwait epoll_pwait2")
 SEMAPHORE_PID: Final = syscall_table.SEMAPHORE_PID
 SENDMSG, SENDMMSG = 46, 307
-MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
+MMAP, EXECVE, GETSID = 9, 59, 124
 ARCH_PRCTL, EXECVEAT = 158, 322
 FILTERS_OF_A_JAIL: Final = 1
 """The number of seccomp filters of a guest that has installed none itself."""

@@ -15,12 +15,10 @@ from migrated.probe.status import (
     ProcessStatus,
     ProcessVanished,
     children,
-    children_or_empty,
     parent_of,
     parent_threads,
     read_syscall,
     stat_fields,
-    state_of,
 )
 from omprotocol.reason import NO_REASON, Reason
 
@@ -132,11 +130,6 @@ def orphans_among(pids: Collection[int], root: int) -> set[int]:
             if parent_of(pid) not in pids:
                 found.add(pid)
     return found
-
-
-def has_forked(pids: Collection[int]) -> bool:
-    """Whether a process of `pids` has a living child that is not in it."""
-    return any(child not in pids and state_of(child) not in "ZX" for pid in pids for child in children_or_empty(pid))
 
 
 def is_exiting(pid: int) -> bool:

@@ -11,7 +11,6 @@ Where the order matters:
 * `pools` after `pipes`, whose sources it replaces, and before `files`, which must not find them in the images.
 * `files` before `locks`: locks are matched to descriptors by the paths that `files` has corrected.
 * `files` before `inet`: dirty pages reach home before the network stops.
-* `sysv` after the kinds that hold descriptors: it thaws the tree for a moment to inject system calls.
 """
 
 from __future__ import annotations

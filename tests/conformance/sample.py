@@ -28,7 +28,6 @@ _TOGETHER = (
     trees/with_child trees/shared_memory stopped/child stopped/from_home kinship/back_to_group
     kinship/ended_in_group
     """,
-    "ipc/own_undo ipc/queue",
 )
 _ALONE = """
 senders/identity senders/answers pipes/waiting_data pipes/end_of_file lying/several_unread lying/sizes
@@ -36,7 +35,7 @@ order/told_of_writes order/told_of_names transfers/pipe transfers/stream screens
 unix/closed_away streams/last_words servers/chosen_ports servers/port_taken
 options/set_away inherited/unused inherited/pair plumbing/left_over plumbing/only_looks rivals/read_in_turns
 rivals/seeks_by_one_offset rejoined/from_away rejoined/shared_lock exits/status exits/by_signal
-semaphores/counts semaphores/waits
+semaphores/counts semaphores/waits ipc/queue ipc/with_parent
 """
 
 PARTIES = [*(party.split() for party in _TOGETHER), *([title] for title in _ALONE.split())]

@@ -27,7 +27,6 @@ from migrated.linux.procfs import fdinfo_lines, innermost_id
 from migrated.linux.syscalls import copy_descriptor
 from migrated.memory.check import flag_reasons
 from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER, Descriptor
-from migrated.probe.maps import read_layout
 from migrated.probe.paths import read_path
 from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.tree import Survey
@@ -117,8 +116,6 @@ def _obstacles(found: Survey, user: Credentials, outer_links: set[str]) -> Itera
             yield f"process {pid} has other ids or capabilities than this command"
         if read_path(f"/proc/{pid}/cwd").endswith(DELETED):
             yield f"the working directory of process {pid} has been removed"
-        if any(mapping.name.startswith("/SYSV") for mapping in read_layout(pid)):
-            yield f"process {pid} has System V shared memory"
         for entry in one.descriptors:
             if entry.target not in outer_links and (what := _lacking(pid, entry, user)):
                 yield f"descriptor {entry.fd} of process {pid} is {what}"

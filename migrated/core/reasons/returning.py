@@ -32,7 +32,6 @@ class WhyNotBack(Catalog):
     NEW_MAPPING = "it mapped {path} while away"
     NEWLY_SHARED = "its processes have begun to share memory while away"
     SHARED_OTHERWISE = "its processes have changed which memory they share while away"
-    NEW_IPC_OBJECTS = "it has System V objects on its host"
 
     # Its descriptors.
     OPENED_FILE = "it opened {path} while away"

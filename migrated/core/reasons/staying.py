@@ -127,7 +127,7 @@ class Why(Catalog):
         "Processes that share memory can only move together, and the process tree that has them all cannot move.",
         "monkey",
     )
-    KEYED_MEMORY = "it has System V shared memory that other processes can attach by its key", _START_THERE, "monkey"
+    SYSTEM_V_MEMORY = "it has System V shared memory attached", "It can move once it has detached that.", "monkey"
     MAPPED_DEVICE = "it has the memory of a device mapped", _CLOSE_DEVICE, "mmap_dev"
     NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _CLOSE_DEVICE, "mmap_dev"
     FORKED_MEMORY = (
@@ -247,8 +247,7 @@ class Why(Catalog):
     SENT_DESCRIPTOR_IN_FLIGHT = "a descriptor that it has sent is not received yet", _MOMENT
 
     # Semaphores and message queues.
-    KEYED_IPC = "{what} with a key", _START_THERE
-    SHARED_IPC = "{what} shared with others", _PARENT
+    SYSTEM_V_USER = "it was the last to use a System V {what}", "It can move once that object is removed."
     SEMAPHORE_LIBRARY = "it shares POSIX semaphores, and is not linked dynamically with glibc 2.34 or later", _TOGETHER
     SEMAPHORE_REDIRECTION = "it shares POSIX semaphores, and its C library cannot be redirected ({error})", _TOGETHER
     SEMAPHORE_PIPE = (

@@ -80,7 +80,6 @@ def _open(flags: int) -> Rule:
 
 _LOCK: Final = _recall("lock a file")
 _LOCK_TEST: Final = _recall("ask which process holds a lock")
-_SYSTEM_V: Final = _recall("create or look up a System V object")
 _SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _precaution("create shared memory"))
 _SERVER: Final = _recall("give a socket a name")
 _PIDFD: Final = "open a pidfd"
@@ -93,9 +92,6 @@ _CHANGED: Final[dict[str, Rule]] = {
         _RULES["mmap"], ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, ANYWHERE, mask=_MAP_SHARED_ANONYMOUS)
     ),
     "memfd_create": _narrowed(_RULES["memfd_create"], _precaution("create a memfd")),
-    "shmget": _SYSTEM_V,
-    "semget": _SYSTEM_V,
-    "msgget": _SYSTEM_V,
     "flock": _LOCK,
     "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK, (_F_GETLK, _F_OFD_GETLK): _LOCK_TEST}),
     "pidfd_open": _recall(_PIDFD),

@@ -12,7 +12,6 @@
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
-enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
 enum { EPERM = 1, ENOENT = 2, EINTR = 4, ENXIO = 6, EAGAIN = 11, EACCES = 13, EXDEV = 18, EROFS = 30, ELOOP = 40, ENOMSG = 42 };
@@ -151,7 +150,7 @@ static int is_prompt(const struct registers *asked) {
     if (number == IOCTL && command >> 8 == 0x89) return 1; /* for network interfaces */
     if (number == FCNTL || number == EXECVE) return 1;
     /* The rest of MAY_BLOCK in call_sites.py.  On a host they cause a recall first; at home no filter holds them. */
-    static const short may_block[] = {IOCTL, 103, 208, 242, 243, 249, 333, 426, 437, 455};
+    static const short may_block[] = {IOCTL, 65, 69, 70, 103, 220, 208, 242, 243, 249, 333, 426, 437, 455};
     for (unsigned at = 0; at < sizeof may_block / sizeof *may_block; at++)
         if (number == may_block[at]) return table.count != 0;
     return 1;
@@ -176,7 +175,7 @@ static long connect_again(const struct registers *asked) {
 /* A call has failed with EINTR. Returns the result of repeating it, or -EINTR if it would have been waiting at home. */
 static long repeat_unless_blocked(const struct registers *asked) {
     struct registers variant = *asked;
-    long number = asked->rax, result = -EINTR, busy = EAGAIN, no_time[] = {0, 0};
+    long number = asked->rax, result = -EINTR, busy = EAGAIN;
     int command = asked->rsi;
     if (number == CONNECT) return connect_again(asked);
     if (number == FCNTL && (command == F_SETLKW || command == F_OFD_SETLKW)) {
@@ -184,16 +183,6 @@ static long repeat_unless_blocked(const struct registers *asked) {
     } else if (number == FLOCK) {
         variant.rsi |= LOCK_NB;
         if (command & LOCK_NB) busy = EINTR;
-    } else if (number == MSGSND) {
-        variant.r10 |= IPC_NOWAIT;
-        if (asked->r10 & IPC_NOWAIT) busy = EINTR;
-    } else if (number == MSGRCV) {
-        variant.r8 |= IPC_NOWAIT;
-        busy = asked->r8 & IPC_NOWAIT ? EINTR : ENOMSG;
-    } else if (number == SEMOP || number == SEMTIMEDOP) {
-        variant.rax = SEMTIMEDOP, variant.r10 = (long)no_time;
-        for (unsigned at = 0; at < (unsigned)asked->rdx; at++)
-            if (((const struct sembuf *)asked->rsi)[at].flags & IPC_NOWAIT) busy = EINTR;
     } else {
         while (result == -EINTR && is_prompt(asked)) result = call(asked, asked->r9);
         return result;
@@ -361,9 +350,7 @@ void after_handler(struct ucontext *context, const unsigned char *hooked) {
     long number = number_before((code)context->rip);
     if (number == UNKNOWN || !(hooked[number / 8] >> number % 8 & 1)) return;
     struct registers asked = {number, context->rdi, context->rsi, context->rdx, context->r10, context->r8, context->r9, 0};
-    int has_variant = number == CONNECT || number == FCNTL || number == FLOCK || number == MSGSND || number == MSGRCV ||
-                      number == SEMOP || number == SEMTIMEDOP;
-    if (has_variant) context->rax = repeat_unless_blocked(&asked);
+    if (number == CONNECT || number == FCNTL || number == FLOCK) context->rax = repeat_unless_blocked(&asked);
     else if (is_prompt(&asked)) context->rax = number, context->rip -= 2; /* not from here: the signal is still blocked */
 }
 

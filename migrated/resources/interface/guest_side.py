@@ -156,10 +156,6 @@ class Departure:
     """What the kinds may still put into the answer."""
     attachments: Attachments | None = None
     """For data of any size.  None for a recovery point, and if home does not take them."""
-    held: Mapping[int, Sequence[Tracee]] = field(default_factory=dict)
-    """For a return in place: the prepared threads, by PID on this machine."""
-    is_recalled: bool = False
-    """A thread waits for this return, so a kind may accept the tree's own connections in order to read them."""
     unheld: list[OpenFile] = field(default_factory=list)
     """From `detaching` on: the shim's copies of the open files that are only in a queue of the tree."""
 

@@ -1,1 +1,1 @@
-"""System V semaphores and message queues."""
+"""System V shared memory, semaphores and message queues."""

@@ -22,11 +22,6 @@ static void *shared(size_t size) {
     CHECK(memory != (void *)-1 && shmctl(id, IPC_RMID, NULL) == 0);
     return memory;
 }
-static void until(int id, int value) {
-    for (int i = 0; i < 10000 && semctl(id, 0, GETVAL) != value; i++) usleep(1000);
-    int seen = semctl(id, 0, GETVAL);
-    if (seen != value) FAIL("the semaphore is %d instead of %d", seen, value);
-}
 
 ROW(lock, "", "children exclude each other by a semaphore with SEM_UNDO, and count in shared memory") {
     struct { volatile long count, stop, own[WORKERS]; } *all = shared(sizeof *all);
@@ -60,55 +55,6 @@ ROW(lock, "", "children exclude each other by a semaphore with SEM_UNDO, and cou
     CHECK(semctl(id, 0, GETVAL) == 1 && semctl(id, 0, IPC_RMID) == 0);
 }
 
-ROW(undone, "", "what a child would undo on a semaphore is undone when it dies elsewhere") {
-    int id = set_of_one(IPC_PRIVATE, 5);
-    for (int more = 1; more;) {
-        pid_t child = fork();
-        if (child == 0) {
-            CHECK(change(id, -3, SEM_UNDO) == 0 && change(id, 1, SEM_UNDO) == 0);
-            for (;;) pause();
-        }
-        until(id, 3);
-        more = step("");
-        until(id, 3);
-        CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, 0) == child);
-        until(id, 5);
-    }
-    CHECK(semctl(id, 0, IPC_RMID) == 0);
-}
-
-ROW(own_undo, "", "an undo of its own, taken back at every place, leaves nothing behind") {
-    int id = set_of_one(IPC_PRIVATE, 1);
-    pid_t child = fork();
-    if (child == 0) {
-        for (int more = 1; more;) {
-            CHECK(change(id, -1, SEM_UNDO) == 0);
-            more = step("");
-            CHECK(change(id, 1, SEM_UNDO) == 0);
-        }
-        _exit(0);
-    }
-    CHECK(waitpid(child, NULL, 0) == child);
-    until(id, 1);
-    CHECK(semctl(id, 0, IPC_RMID) == 0);
-}
-
-ROW(waits, "", "waiting for a semaphore while moving ends when it is given, without an error") {
-    int id = set_of_one(IPC_PRIVATE, 0);
-    do {
-        pid_t child = fork();
-        if (child == 0) {
-            sleep(4);
-            _exit(change(id, 1, 0) != 0);
-        }
-        during("");
-        CHECK(change(id, -1, 0) == 0);
-        int status;
-        CHECK(waitpid(child, &status, 0) == child && status == 0);
-    } while (calm());
-    CHECK(semctl(id, 0, IPC_RMID) == 0);
-}
-
 ROW(queue, "", "a child answers its parent by message queues") {
     struct { long type; int number; } message;
     int id = msgget(IPC_PRIVATE, 0600);
@@ -127,12 +73,6 @@ ROW(queue, "", "a child answers its parent by message queues") {
         CHECK(msgrcv(id, &message, sizeof message.number, 2, 0) > 0 && message.number == 2 * number);
     }
     CHECK(waitpid(child, NULL, 0) == child && msgctl(id, IPC_RMID, NULL) == 0);
-}
-
-ROW(by_key, "", "System V objects that have a key") {
-    int id = set_of_one(ftok(".", 'k'), 1);
-    while (step("ipcs -s > ipcs")) CHECK(change(id, 1, 0) == 0 && semget(ftok(".", 'k'), 1, 0) == id);
-    CHECK(semctl(id, 0, IPC_RMID) == 0);
 }
 
 ROW(with_parent, "forks", "a child shares a System V semaphore with its parent at home") {

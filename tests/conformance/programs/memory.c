@@ -337,43 +337,7 @@ ROW(posix_shm, "", "POSIX shared memory that home sees too") {
     }
 }
 
-ROW(sysv_shm, "", "System V shared memory") {
-    int id = shmget(IPC_PRIVATE, PAGE, 0600);
-    uint64_t *data = shmat(id, NULL, 0);
-    CHECK(data != (void *)-1);
-    fill(data, PAGE, 11);
-    while (step("")) {
-        CHECK(holds(data, PAGE, 11));
-        struct shmid_ds facts;
-        CHECK(shmctl(id, IPC_STAT, &facts) == 0 && facts.shm_nattch == 1);
-    }
-    shmctl(id, IPC_RMID, NULL);
-}
-
-ROW(sysv_sem, "", "System V semaphores, with undo") {
-    int id = semget(IPC_PRIVATE, 1, 0600);
-    struct sembuf up = {0, 1, SEM_UNDO};
-    CHECK(semop(id, &up, 1) == 0);
-    for (int turn = 1; step(""); turn++) {
-        int value = semctl(id, 0, GETVAL);
-        if (value != turn) FAIL("value %d instead of %d (errno %d)", value, turn, errno);
-        CHECK(semop(id, &up, 1) == 0);
-    }
-    semctl(id, 0, IPC_RMID);
-}
-
-ROW(sysv_msg, "", "System V message queues") {
-    int id = msgget(IPC_PRIVATE, 0600);
-    struct { long type; char text[16]; } message = {3, "hello"}, got;
-    while (calm()) {
-        CHECK(msgsnd(id, &message, 16, 0) == 0);
-        say("step"), go_on();
-        CHECK(msgrcv(id, &got, 16, 3, IPC_NOWAIT) == 16 && strcmp(got.text, "hello") == 0);
-    }
-    msgctl(id, IPC_RMID, NULL);
-}
-
-ROW(sysv_away, "", "System V objects made while away are kept from move to move") {
+ROW(sysv_away, "", "System V objects that are made away bring it home") {
     int segment = -1, semaphore = -1, queue = -1;
     uint64_t *data = NULL;
     struct { long type; char text[16]; } message = {3, "hello"}, got;

@@ -99,37 +99,6 @@ def shared_memory() -> None:
     memory.unlink()
 
 
-@row("System V shared memory between a process and its child")
-def system_v_memory() -> None:
-    import ctypes
-
-    libc = ctypes.CDLL(None)
-    libc.shmat.restype = ctypes.c_void_p
-    segment = libc.shmget(0, 4096, 0o600)
-    value = ctypes.c_long.from_address(libc.shmat(segment, None, 0))
-    libc.shmctl(segment, 0, None)
-    reader, writer = os.pipe()
-    back, forth = os.pipe()
-
-    def serve() -> int:
-        os.close(writer), os.close(back)
-        while data := os.read(reader, 1):
-            value.value *= 2
-            os.write(forth, data)
-        return 5
-
-    child = child_that(serve)
-    os.close(reader), os.close(forth)
-    value.value = expected = 3
-    for _ in turns():
-        os.write(writer, b"x")
-        equal(os.read(back, 1), b"x")
-        expected *= 2
-        equal(value.value, expected)
-    os.close(writer)
-    equal(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 5)
-
-
 @row("a parent with a zombie child not yet waited for")
 def with_zombie() -> None:
     while calm():

@@ -248,11 +248,6 @@ CASES = {
         python("os.read(copy(PARENT, 9), 4)"),
         f"{UNREAD} == 0",
     ],
-    "system-v-at-home": [
-        "(number := libc.semget(0, 1, 0o600)), libc.semop(number, struct.pack('3h', 0, 1, 0), 1)",
-        "number",
-        "$ tr -s ' ' </proc/sysvipc/sem | cut -d' ' -f3 | grep -qx ANSWER",
-    ],
 }
 
 

@@ -27,3 +27,22 @@ def test_a_bound_address_stays_taken_until_it_is_closed(home: Node) -> None:
             assert refusal in home.run(["migrate", str(job.pid), "2"], check=False).stderr
             ask(job, "s.close()")
             assert ask(rival, take) == "None"
+
+
+def test_a_system_v_semaphore_stays_at_home_and_is_given_back_when_its_holder_ends_away(home: Node) -> None:
+    with (
+        start(home, PYTHON, "/tmp/evaluator.py", user="om") as job,
+        start(home, PYTHON, "/tmp/evaluator.py", user="om") as rival,
+    ):
+        migrate(home, job, 2)
+        number = ask(job, "number = libc.semget(0, 1, 0o600); libc.semctl(number, 0, 16, 1); number")  # SETVAL
+        take = f"libc.semop({number}, struct.pack('3h', 0, -1, 0x1800), 1)"  # SEM_UNDO, IPC_NOWAIT
+        try:
+            assert (ask(job, take), ask(rival, take)) == ("0", "-1")
+            assert "last to use a System V semaphore" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
+            assert ask(rival, f"libc.semop({number}, struct.pack('3h', 0, 0, 0), 1)") == "0"
+            migrate(home, job, 2)
+            assert (ask(rival, take), ask(job, "os._exit(0)"), job.wait()) == ("-1", "", 0)
+            assert ask(rival, take) == "0"
+        finally:
+            home.run(["ipcrm", "-s", number])

@@ -95,35 +95,19 @@ def test_ports_and_locks_are_free_when_wait_returns(home: Node) -> None:
 
 
 @pytest.mark.slow
-def test_system_v_ids_and_the_deputys_address_outlast_a_return_that_is_called_off(home: Node) -> None:
-    """Meanwhile other processes at home create more objects than the kernel has indexes before it reuses them."""
-    objects = "(sem := libc.semget(0, 1, 0o600)), libc.semctl(sem, 0, 16, 7), (shm := libc.shmget(0, 1, 0o600))"
+def test_a_page_at_the_deputys_address_outlasts_a_return_that_is_called_off(home: Node) -> None:
     at_deputy = "(page := libc.mmap(ctypes.c_long(0x7FFB_FF78_0000), 4096, 3, 0x32, -1, 0))"
-    report = "libc.semctl(sem, 0, 12), ctypes.string_at(segment), ctypes.string_at(page)"
-    tables = ["cat", "/proc/sysvipc/sem", "/proc/sysvipc/shm"]
-    before = len(home.run(tables).stdout.splitlines())
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-        ask(process, f"{objects}, setattr(libc.shmat, 'restype', ctypes.c_long), (segment := libc.shmat(shm, 0, 0))")
         migrate(home, process, 2)
-        ask(process, f"ctypes.memmove({at_deputy}, b'page', 4), ctypes.memmove(segment, b'segment', 7)")
+        ask(process, f"ctypes.memmove({at_deputy}, b'page', 4)")
         argv = ["env", "--default-signal", "migrate", str(process.pid), "home"]
         with held(home, "home-refilled") as reached, home.popen(argv, user="om") as command:
             reached()
             command.send_signal(signal.SIGINT)
             assert command.wait() == 130
         assert ask(process, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
-        with start(home, PYTHON, "/tmp/recalled.py", user="om") as other:
-            ask(other, "(sets := [libc.semget(0, 1, 0o600) for _ in range(99)])")
-            ask(other, "[(libc.semctl(sets.pop(), 0, 0), sets.insert(0, libc.semget(0, 1, 0))) for _ in range(999)]")
-            migrate(home, process, "home")
-            ask(other, "[libc.semctl(one, 0, 0) for one in sets]")
-        assert (
-            ask(process, "os.readlink('/proc/self/ns/ipc')")
-            == home.run(["readlink", "/proc/self/ns/ipc"]).stdout.strip()
-        )
-        assert ask(process, report) == "(7, b'segment', b'page')"
-        assert ask(process, "libc.semctl(sem, 0, 0), libc.shmctl(shm, 0, None)") == "(0, 0)"
-    home.wait_for(lambda: len(home.run(tables).stdout.splitlines()) == before, "the removal of all objects")
+        migrate(home, process, "home")
+        assert ask(process, "ctypes.string_at(page)") == "b'page'"
 
 
 def test_a_real_time_signal_that_arrives_during_a_return_keeps_its_turn(home: Node) -> None:

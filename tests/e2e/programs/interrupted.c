@@ -16,8 +16,6 @@
 #include <sys/epoll.h>
 #include <sys/file.h>
 #include <sys/mman.h>
-#include <sys/msg.h>
-#include <sys/sem.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -34,12 +32,10 @@
     own < 0 ? errno = -own, -1 : own; })
 
 static struct stat status;
-static struct { long type; char text[4096]; } note = {1, ""};
 static char data[1 << 16], own_file[32];
 static volatile int marked, passed;
 static dev_t null_device;
 static long outsider;
-static int queue, set;
 
 static void ignore(int signo) { (void)signo; }
 
@@ -83,10 +79,7 @@ static void storm_more(void) {
     TRY(flock(fd, LOCK_SH)) TRY(flock(fd, LOCK_UN)) TRY(fcntl(fd, F_SETLKW, &(struct flock){.l_type = F_RDLCK}))
     TRY(OWN(SYS_flock, fd, LOCK_UN, 0)) TRY(tcsetpgrp(fd, 1))
     TRY(mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0)) TRY(listen(unnamed, 1)) TRY(bind(fd, 0, 0))
-    TRY(msgsnd(queue, &note, 1, 0)) TRY(msgrcv(queue, &note, 1, 0, 0)) TRY(semop(set, &(struct sembuf){0, 1, 0}, 1))
-    TRY(msgrcv(queue, &note, 1, 0, IPC_NOWAIT)) TRY(semop(set, &(struct sembuf){0, -99, IPC_NOWAIT}, 1))
     tick(0);
-    if (semctl(set, 0, GETVAL) != 30) printf("semop repeated; ");
     close(fd), close(unnamed);
 }
 
@@ -94,11 +87,10 @@ static void block_more(void) {
     int holder = open(own_file, O_RDONLY | O_CREAT, 0600), waiter = open(own_file, O_RDONLY);
     flock(holder, LOCK_EX);
     tick(50000);
-    WAIT(flock(waiter, LOCK_EX)) WAIT(semop(set, &(struct sembuf){0, -1, 0}, 1))
+    WAIT(flock(waiter, LOCK_EX))
     WAIT(OWN(SYS_flock, waiter, LOCK_EX, 0))
-    WAIT(msgrcv(queue, &note, 1, 0, 0)) WAIT(msgsnd(queue, &note, sizeof note.text, 0))
     tick(0);
-    msgctl(queue, IPC_RMID, 0), semctl(set, 0, IPC_RMID), close(holder), close(waiter);
+    close(holder), close(waiter);
 }
 
 /* Makes two calls with the r9 of the interrupted code. If they pass the filter, they give the host's answers. */
@@ -134,7 +126,6 @@ int main(int count, char **arguments) {
         if (!strcmp(line, "thread\n") && !pthread_create(&thread, 0, nothing, 0)) pthread_join(thread, 0);
         if (!strcmp(line, "storm\n")) storm(arguments[0]);
         if (!strcmp(line, "block\n")) block();
-        if (!strcmp(line, "objects\n")) queue = msgget(IPC_PRIVATE, 0600), set = semget(IPC_PRIVATE, 1, 0600);
         if (!strcmp(line, "storm-more\n")) storm_more();
         if (!strcmp(line, "block-more\n")) block_more();
         if (sscanf(line, "handler %ld", &outsider) == 1) handler();

@@ -52,9 +52,8 @@ def test_queries_and_hints_cause_no_recall(home, process):
 
 
 def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):
-    ask(process, "checked(libc.semctl(own := libc.semget(0, 1, 0o600), 0, 16, 1))")  # SETVAL: it is the last user
     migrate(home, process, 2)
-    assert ask(process, "os.getpgid(os.getpid()) == os.getpgid(0), checked(libc.semctl(own, 0, 0))") == "(True, 0)"
+    assert ask(process, "os.getpgid(os.getpid()) == os.getpgid(0)") == "True"
     assert ask(process, "failed_execs(100)") == "0"
     assert where(home, process) == 2
 

@@ -439,12 +439,10 @@ def test_signals_interrupt_only_calls_that_block(home, programs, way, name):
         assert where(home, process) == 2
 
 
-def test_signals_interrupt_only_those_waits_for_locks_and_system_v_objects_that_block(home, programs):
+def test_signals_interrupt_only_those_waits_for_locks_that_block(home, programs):
     with start(home, "/tmp/dynamic", user="om") as process:
-        assert ask(process, "objects") == ""
         migrate(home, process, 2)
         assert (ask(process, "storm-more"), ask(process, "block-more"), where(home, process)) == ("", "", 2)
-    home.run(["ipcrm", "--all"], user="om")  # the user's next job would take a copy along
 
 
 def test_a_signal_handler_does_not_inherit_the_right_to_pass_the_filter(home, programs):

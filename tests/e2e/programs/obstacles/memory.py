@@ -8,13 +8,12 @@ import re
 import resource
 import select
 import socket
-import struct
 import sys
 import threading
 import time
 import zlib
 
-from job_steps import WAS_PLACED, bar_restore_in_place, fork, is_away, libc, need_home, say, start_orphan
+from job_steps import WAS_PLACED, bar_restore_in_place, fork, libc, need_home, say, start_orphan
 
 
 def workers() -> None:
@@ -44,65 +43,6 @@ def system_v() -> None:
     queue = libc.msgget(0, 0o600)
     need_home()
     say(libc.msgctl(queue, 0, None))
-
-
-def change_semaphore(index: int, by: int, flags: int = 0) -> None:
-    assert libc.semop(SEMAPHORES, struct.pack("Hhh", index, by, flags), 1) == 0
-
-
-def send_message(kind: int, text: bytes) -> None:
-    assert libc.msgsnd(QUEUE, struct.pack("q", kind) + text, len(text), 0) == 0
-
-
-def attach(segment: int, flags: int = 0) -> int:
-    return system_call(30, segment, 0, flags)
-
-
-def moved_system_v() -> None:
-    """The objects are from before the move.  It changes each of them, and their attachments, while it is away."""
-
-    def work() -> None:
-        change_semaphore(1, -2, SEM_UNDO)
-        again = attach(SEGMENT, 0o10000)  # SHM_RDONLY
-        system_call(11, again, mmap.PAGESIZE)
-        os.write(done, b"x"), os.read(turn, 1)
-        say(ctypes.string_at(again + mmap.PAGESIZE, 4), libc.mprotect(ctypes.c_void_p(again + mmap.PAGESIZE), 1, 3))
-
-    was_away, (turn, give_turn), (wait, done) = is_away(), os.pipe(), os.pipe()
-    start_orphan()
-    ctypes.memmove(attached := ATTACHED[SEGMENT], b"away", 4), ctypes.memmove(ATTACHED[DETACHED], b"kept", 4)
-    system_call(67, ATTACHED[DETACHED])
-    change_semaphore(0, 1, SEM_UNDO), send_message(2, b"second"), send_message(3, b"")
-    assert libc.msgctl(REMOVED, 0, None) == 0
-    child = fork("child", work)
-    os.read(wait, 1)
-    assert is_away() == was_away
-    need_home()
-    ctypes.memmove(attached + mmap.PAGESIZE, b"home", 4)
-    say(ctypes.string_at(attached, 4), ctypes.string_at(attach(DETACHED), 4), ctypes.string_at(ATTACHED[MARKED], 1))
-    say([libc.semctl(SEMAPHORES, index, 12) for index in (0, 1)])  # GETVAL
-    os.write(give_turn, b"x"), os.waitpid(child, 0), libc.unshare(0x40000)  # CLONE_SYSVSEM undoes its own changes
-    say("undone", [libc.semctl(SEMAPHORES, index, 12) for index in (0, 1)])
-    buffer = ctypes.create_string_buffer(128)
-    while (count := libc.msgrcv(QUEUE, buffer, 99, 0, 0o4000)) >= 0:
-        say(buffer.raw[: 8 + count])
-    for segment in (SEGMENT, MARKED):
-        assert libc.shmctl(segment, 2, buffer) == 0
-        say(struct.unpack_from("4x5I24xQ32xQ", buffer))  # owner, creator, mode, size and attachments
-    say(libc.msgctl(REMOVED, 2, buffer), libc.msgctl(QUEUE, 0, None), libc.msgctl(UNUSED, 0, None))
-    say(libc.semctl(SEMAPHORES, 0, 0), libc.shmctl(SEGMENT, 0, None), libc.shmctl(DETACHED, 0, None))
-
-
-def guarded_segment() -> None:
-    """The first guard region is from before the move.  A kernel may refuse both."""
-    start_orphan()
-    install_guard(GUARDED + 2 * mmap.PAGESIZE)
-    need_home()
-    say([libc.write(os.pipe()[1], ctypes.c_void_p(GUARDED + page * mmap.PAGESIZE), 1) for page in range(3)])
-
-
-def install_guard(address: int) -> None:
-    libc.madvise(ctypes.c_void_p(address), mmap.PAGESIZE, 102)  # MADV_GUARD_INSTALL
 
 
 def system_call(number: int, *arguments: int) -> int:
@@ -237,15 +177,5 @@ if sys.argv[1] == "protection_key" and not WAS_PLACED:
     KEY = libc.pkey_alloc(0, 0)
 if sys.argv[1] == "vdso_after_exec":
     vdso_after_exec()
-if sys.argv[1] == "moved_system_v":
-    SEM_UNDO, SEMAPHORES = 0x1000, libc.semget(0, 2, 0o600)
-    QUEUE, REMOVED, UNUSED = (libc.msgget(0, 0o600) for _ in range(3))
-    SEGMENT, DETACHED, MARKED = ATTACHED = {
-        (one := libc.shmget(0, 2 * mmap.PAGESIZE + 1, 0o640)): attach(one) for _ in range(3)
-    }
-    libc.shmctl(MARKED, 0, None), change_semaphore(0, 3, SEM_UNDO), change_semaphore(1, 5), send_message(1, b"first")
 if sys.argv[1] == "shared_otherwise":
     SHARED = mmap.mmap(-1, mmap.PAGESIZE)
-if sys.argv[1] == "guarded_segment":
-    install_guard(GUARDED := attach(SEGMENT := libc.shmget(0, 3 * mmap.PAGESIZE, 0o600)))
-    libc.shmctl(SEGMENT, 0, None)

@@ -40,17 +40,17 @@ def test_shared_memory_is_named_with_the_other_process(tmp_path: Path) -> None:
 
 def test_the_parent_is_advised_only_if_it_can_move() -> None:
     pool = "kept = mmap.mmap(-1, 4096)\nif not os.fork():\n    sys.stdin.read()\n    os._exit(0)"
-    keyed = "import ctypes\nc = ctypes.CDLL(None)\nc.shmat(number := c.shmget(os.getpid(), 4096, 0o1600), None, 0)\n"
+    confined = "import ctypes\nctypes.CDLL(None).personality(0x100000)\n"
     with running(pool) as parent:
         (child,) = descendants(parent)
         assert refusal(child, survey(child).reasons, 255).message.endswith(
             f"`migrate {parent} NODE` moves them together."
         )
-    with running(f"{keyed}{pool}\nimport atexit\natexit.register(c.shmctl, number, 0, None)") as parent:
+    with running(confined + pool) as parent:
         for pid in (parent, *descendants(parent)):
             error = refusal(pid, survey(pid).reasons, 255)
             assert error.message.endswith("Such a process cannot move; to use another node, start it there.")
-            assert [(cause, cause.code) for cause in error.causes] == [("monkey", "keyed-memory")]
+            assert [(cause, cause.code) for cause in error.causes] == [("personality 0x100000", "personality")]
 
 
 @pytest.mark.fuse

@@ -12,7 +12,6 @@ from migrated.memory.check import flag_reasons, mapping_reasons, page_table_reas
 from migrated.memory.direct_reads import DirectReads
 from migrated.probe.other_holders import is_held_elsewhere
 from migrated.probe.status import children, read_syscall
-from migrated.probe.sysv_ipc import shared_memory_reasons
 from migrated.survey.check import survey
 from tests.support.mfs_lab import eventually
 
@@ -116,9 +115,8 @@ def test_a_worker_moves_alone_only_if_its_home_could_take_its_copy_back(monkeypa
 
 
 def test_a_child_that_was_forked_after_the_tree_was_listed_is_no_outsider():
-    segment = "segment = call(29, 0, 4096, 0o1600); call(30, segment, 0, 0); call(31, segment, 0, 0)"
-    with program(f"shared = mmap.mmap(-1, 4096); os.dup2(os.memfd_create('x'), 9); {segment}; fork(1)") as pid:
+    with program("shared = mmap.mmap(-1, 4096); os.dup2(os.memfd_create('x'), 9); fork(1)") as pid:
         memfd = {os.readlink(f"/proc/{pid}/fd/9")}
         for one, reasons in ((pid, []), (children(pid)[0], ["monkey"])):
-            assert mapping_reasons(one, {one}) == shared_memory_reasons({one}) == reasons
+            assert mapping_reasons(one, {one}) == reasons
             assert is_held_elsewhere({one}, memfd) == bool(reasons)

@@ -22,12 +22,6 @@ from migrated.survey.check import survey
 from migrated.survey.transient_states import may_compare_files
 from tests.support.mfs_lab import eventually
 
-SEMAPHORE = """
-import ctypes
-libc = ctypes.CDLL(None)
-identifier = libc.semget({key}, 1, 0o1600)
-libc.semctl(identifier, 0, 16, 1)
-"""
 FORK = "import signal\nchild = os.fork()\nif child == 0: signal.pause()\n"
 END_OF_CHILD = "os.kill(child, 9); os.wait()"
 
@@ -180,14 +174,11 @@ def test_a_worker_may_share_semaphores_but_no_other_memory(shared: str, reasons:
         assert survey(children(pid)[0]).reasons == reasons
 
 
-def test_system_v_memory_moves_only_with_all_its_users() -> None:
+def test_system_v_memory_keeps_a_process_at_home() -> None:
     text = "import ctypes\nlibc = ctypes.CDLL(None)\nlibc.shmat.restype = ctypes.c_void_p\n"
     text += "segment = libc.shmget(0, 4096, 0o600)\nlibc.shmat(segment, None, 0)\nlibc.shmctl(segment, 0, None)\n"
     with program(text) as pid:
-        assert survey(pid).reasons == []
-    with program(text + FORK, at_end=END_OF_CHILD) as pid:
-        assert survey(pid).reasons == []
-        assert survey(children(pid)[0]).reasons == ["monkey"]
+        assert Why.SYSTEM_V_MEMORY.is_among(survey(pid).reasons)
 
 
 def test_two_nodes_do_not_share_the_memory_of_a_file(tmp_path: Path) -> None:
@@ -222,32 +213,6 @@ def test_a_process_tree_is_surveyed_as_a_whole() -> None:
 def test_a_path_descriptor_has_no_offset() -> None:
     with program(f"os.open({__file__!r}, os.O_PATH); os.open({__file__!r}, os.O_RDONLY)") as pid:
         assert [entry.fd for entry in survey(pid).files if entry.fd > 2] == [4]
-
-
-def test_system_v_semaphores_travel_unless_others_may_use_them() -> None:
-    removed = "libc.semctl(identifier, 0, 0)"
-    with program(SEMAPHORE.format(key=0), at_end=removed) as pid:
-        assert survey(pid).reasons == []
-        with program("pass") as other:
-            assert survey(other).reasons == []
-    with program(SEMAPHORE.format(key=os.getpid()), at_end=removed) as pid:
-        assert survey(pid).reasons == ["System V semaphores with a key"]
-    with program(SEMAPHORE.format(key=0) + FORK, at_end=f"{END_OF_CHILD}; {removed}") as pid:
-        assert survey(pid).reasons == []
-        assert survey(children(pid)[0]).reasons == ["System V semaphores shared with others"]
-
-
-@pytest.mark.parametrize("kind", ["msg", "sem"])
-def test_another_programs_unused_object_with_a_key_keeps_no_bystander_at_home(kind: str) -> None:
-    arguments = f"{os.getpid()}, {'1, ' * (kind == 'sem')}0o1600"
-    maker = f"import ctypes; libc = ctypes.CDLL(None); made = libc.{kind}get({arguments}); assert made >= 0"
-    with (
-        program("pass") as bystander,
-        program(SEMAPHORE.format(key=0), at_end="libc.semctl(identifier, 0, 0)") as with_own,
-        program(maker, at_end=f"libc.{kind}ctl(made, 0, 0)"),
-    ):
-        assert survey(bystander).reasons == []
-        assert [reason.code for reason in survey(with_own).reasons] == ["keyed-ipc"]
 
 
 @pytest.mark.root

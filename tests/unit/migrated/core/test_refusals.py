@@ -9,7 +9,7 @@ import pytest
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.reasons.staying import Why, is_transient
-from migrated.core.refusals import distinct, listed, of_child
+from migrated.core.refusals import listed, of_child
 from migrated.criu.error import failure
 from migrated.home.dispatch import GuestFailed
 from migrated.wire.messages import Failed
@@ -35,13 +35,6 @@ def test_a_reason_keeps_its_code_details_and_advice_on_its_way_to_another_proces
     assert (cause, cause.code, cause.details) == (reason, "real-time", {"pid": 7, "child": 7})
     assert cause.sentence == "its child process 7: it has a real-time scheduling policy"
     assert cause.advice.endswith("chrt --other --pid 0 7.")
-
-
-def test_no_parent_is_advised_for_memory_that_has_a_key() -> None:
-    """As of a PostgreSQL backend, which also shares anonymous memory with its parent."""
-    reasons = distinct([Why.SHARED_MEMORY(), Why.DEVICE(), Why.KEYED_MEMORY()])
-    assert reasons == ["monkey", "direct_io"]
-    assert (listed(reasons).code, listed(reasons).advice) == ("keyed-memory", Why.KEYED_MEMORY.advice)
 
 
 def test_codes_are_unique_and_advice_names_only_known_details() -> None:

@@ -147,7 +147,6 @@ def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
     not_into_guests = {Call.CLONE, Call.CLONE3, Call.VFORK, Call.EXECVEAT, Call.SCHED_SETSCHEDULER}
     not_into_guests |= {Call.SOCKET, Call.CONNECT, Call.SETPGID, Call.SETSID}
-    not_into_guests |= {call for call in intercepted if call.name.startswith(("SHM", "MSG", "SEMGET"))}
     of_the_spawner = {STAT, SENDMSG, EXECVE, *numbers_of("setrlimit")}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
     assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner

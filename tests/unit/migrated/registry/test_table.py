@@ -7,7 +7,7 @@ from migrated.linux.cgroup_limits import JobLimits
 from migrated.registry.table import RESOURCES
 from migrated.resources.cputime.messages import TotalTime
 from migrated.resources.cputime.times import Times
-from migrated.resources.sysv.messages import SemaphoreUndo
+from migrated.resources.timers.kind import TimerIds
 from migrated.wire.framing import message_types, pack, sections_of, unpack
 from migrated.wire.messages import BadMessage, BodyEnded, Prepare, Sectioned
 from tests.support.paths import CHECKOUT
@@ -25,9 +25,7 @@ def test_every_folder_of_resources_is_in_the_table():
     assert sorted(resource.name for resource in RESOURCES) == sorted(folders | policies)
 
 
-@pytest.mark.parametrize(
-    ("first", "second"), [("unix", "inet"), ("files", "locks"), ("files", "inet"), ("inet", "sysv")]
-)
+@pytest.mark.parametrize(("first", "second"), [("unix", "inet"), ("files", "locks"), ("files", "inet")])
 def test_the_orders_that_matter(first, second):
     names = [resource.name for resource in RESOURCES]
     assert names.index(first) < names.index(second)
@@ -41,9 +39,9 @@ def test_no_two_sections_share_a_field(carrier):
 
 def test_a_section_stands_beside_the_fields_of_its_message():
     prepare = Prepare({"hostname": "caf\udce9"}, [])
-    prepare.add(SemaphoreUndo({7: {1: {0: -1}}}))
+    prepare.add(TimerIds(chooses_timer_ids=False))
     received = unpack(pack(prepare)[4:])
-    assert (received, received.section(SemaphoreUndo)) == (prepare, SemaphoreUndo({7: {1: {0: -1}}}))
+    assert (received, received.section(TimerIds)) == (prepare, TimerIds(chooses_timer_ids=False))
     ended = BodyEnded("exit", 0, {})
     ended.add(TotalTime(Times(1, 2)))
     assert set(msgspec.msgpack.decode(pack(ended)[4:])) == {"t", "how", "status", "offsets", "orphans", "used"}
