@@ -7,9 +7,11 @@ Numbers are from the kernel's arch/x86/entry/syscalls/syscall_64.tbl and include
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
-from migrated.core.inet_options import SETTABLE
+from migrated.core import ioctl_requests
+from migrated.core.inet_options import IPV6, SOCKET, OptionHandling, OptionId, options_with
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Works
 from omprotocol.home_marker import MARKER_PID
@@ -248,10 +250,11 @@ _FCNTL: Final = ByArgument(
     },
     RECALL,
 )
+_OTHER_REQUEST: Final = Recall(Cause.SYSTEM_CALL, "use the ioctl {argument}")
 _IOCTL: Final = ByArgument(
     1,
     {
-        (0x541B, 0x5411, 0x5421, 0x5450, 0x5451): ANYWHERE,  # FIONREAD, TIOCOUTQ, FIONBIO, FIONCLEX, FIOCLEX
+        (*ioctl_requests.OF_DESCRIPTOR, 0x5411): ANYWHERE,  # TIOCOUTQ
         tuple(range(0x5401, 0x540C)): AT_HOME,  # TCGETS to TCFLSH
         (0x802C_542A, 0x402C_542B, 0x402C_542C, 0x402C_542D): AT_HOME,  # TCGETS2 to TCSETSF2
         (0x540F, 0x5429, 0x5413, 0x5414): AT_HOME,  # TIOCGPGRP, TIOCGSID, TIOCGWINSZ, TIOCSWINSZ
@@ -261,16 +264,16 @@ _IOCTL: Final = ByArgument(
         (0x8004_5430, 0x4004_5431, 0x5441): ANYWHERE,  # for a pseudo-terminal: TIOCGPTN, TIOCSPTLCK, TIOCGPTPEER
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
         (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD
-        (0x4004_9409, 0x4020_940D): ANYWHERE,  # FICLONE, FICLONERANGE: cp(1) copies where they are unsupported
+        (*ioctl_requests.CLONING, *ioctl_requests.ALLOCATING): AT_HOME,
         (0x5452,): _SIGNAL_DRIVEN,  # FIOASYNC
     },
-    ByArgument(1, {(0x8900,): Recall(Cause.NAMESPACE, "use a network interface")}, RECALL, mask=0xFF00),
+    ByArgument(1, {(0x8900,): Recall(Cause.NAMESPACE, "use a network interface")}, _OTHER_REQUEST, mask=0xFF00),
 )
 
 # Sockets.  The jail's network namespace reaches others only by TCP and UDP through home.
 
 _AF_UNIX, _AF_INET, _AF_INET6, _AF_NETLINK, _SOCK_STREAM, _SOCK_DGRAM, _SOCK_TYPE = 1, 2, 10, 16, 1, 2, 0xF
-_SOL_IP, _SOL_SOCKET, _IPPROTO_TCP, _IPPROTO_UDP, _SOL_IPV6 = 0, 1, 6, 17, 41
+_IPPROTO_TCP, _IPPROTO_UDP = 6, 17
 _OTHER_SOCKET: Final = Recall(Cause.NAMESPACE, "create a socket other than TCP, UDP or unix")
 _SOCK_SEQPACKET = 5
 UNIX_SOCKET: Final = ByArgument(
@@ -298,31 +301,26 @@ _SOCKET: Final = ByArgument(
 )
 _MSG_OOB = 1
 _URGENT: Final = Recall(Cause.NAMESPACE, "send urgent data")
-_MULTICAST: Final = Recall(Cause.NAMESPACE, "change its multicast groups")
-_MCAST_OPTIONS = tuple(range(42, 49))  # MCAST_JOIN_GROUP to MCAST_MSFILTER
-_OTHER_OPTION: Final = Recall(Cause.SYSTEM_CALL, "use a socket option that does not move")
-_OF_NAMESPACE: Final[dict[int, dict[tuple[int, ...], Rule]]] = {
-    _SOL_IP: {(32, *range(35, 42), *_MCAST_OPTIONS): _MULTICAST},  # IP_MULTICAST_IF; IP_ADD_MEMBERSHIP to IP_MSFILTER
-    _SOL_IPV6: {(17, 20, 21, 27, 28, *_MCAST_OPTIONS): _MULTICAST},  # IPV6_MULTICAST_IF; groups; the same for anycast
-    _SOL_SOCKET: {(25, 62): Recall(Cause.NAMESPACE, "use a network interface")},  # SO_BINDTODEVICE, SO_BINDTOIFINDEX
-}
-_SETSOCKOPT: Final = ByArgument(
-    1,
-    {
-        (level,): ByArgument(2, {carried: ANYWHERE, **_OF_NAMESPACE.get(level, {})}, _OTHER_OPTION)
-        for level, carried in SETTABLE.items()
-    },
-    _OTHER_OPTION,
-)
-_SO_PEERCRED, _IPV6_V6ONLY = 17, 26
-_GETSOCKOPT: Final = ByArgument(
-    1,
-    {
-        (_SOL_SOCKET,): ByArgument(2, {(_SO_PEERCRED,): EMULATED}, AT_HOME),
-        (_SOL_IPV6,): ByArgument(2, {(_IPV6_V6ONLY,): _OTHER_OPTION}, AT_HOME),  # CRIU sets it on connected sockets
-    },
-    AT_HOME,
-)
+
+
+def _by_option(action: str, allowed: Collection[OptionId], *emulated: OptionId) -> Rule:
+    recall = Recall(Cause.NAMESPACE, action)
+    levels: dict[tuple[int, ...], Rule] = {}
+    for level in dict.fromkeys(level for level, _ in allowed):
+        cases: dict[tuple[int, ...], Rule] = {(number,): EMULATED for at, number in emulated if at == level}
+        cases[tuple(number for at, number in allowed if at == level and (at, number) not in emulated)] = AT_HOME
+        levels[level,] = ByArgument(2, cases, recall)
+    return ByArgument(1, levels, recall)
+
+
+_SO_PEERCRED, _IPV6_V6ONLY = (SOCKET, 17), (IPV6, 26)
+_SETTABLE: Final = options_with(OptionHandling.LOCAL, OptionHandling.FORWARDED, OptionHandling.PASSING)
+_READABLE: Final = [
+    one for one in options_with(*{*OptionHandling} - {OptionHandling.READ_AT_HOME}) if one != _IPV6_V6ONLY
+]
+"""CRIU sets IPV6_V6ONLY on every connected socket that it restores."""
+_SETSOCKOPT: Final = _by_option("set {argument} on a socket", _SETTABLE)
+_GETSOCKOPT: Final = _by_option("read {argument} of a socket", _READABLE, _SO_PEERCRED)
 
 _INOTIFY: Final = Recall(Cause.SYSTEM_CALL, "change what it watches with inotify")
 """Only the deputy's inotify instances collect events during a move."""
@@ -379,7 +377,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     48: ("shutdown", AT_HOME),
     49: ("bind", EMULATED),
     50: ("listen", EMULATED),
-    51: ("getsockname", AT_HOME),
+    51: ("getsockname", EMULATED),
     52: ("getpeername", AT_HOME),
     53: ("socketpair", _SOCKET),
     54: ("setsockopt", _SETSOCKOPT),

@@ -8,8 +8,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
+from migrated.core.inet_options import option_name
+from migrated.core.ioctl_requests import request_name
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import Recall, Rule, decide
+from migrated.core.syscall_rules import INT, Recall, Rule, decide
 from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED
 from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request, with_file
@@ -70,4 +72,12 @@ class RecallCauses:
                 return recall_request(call.tid, verdict.cause, status["Name"])
             case Cause.PROGRAM_32_BIT:
                 return recall_request(call.tid, verdict.cause, os.readlink(f"/proc/{call.tid}/exe"))
-        return recall_request(call.tid, verdict.cause, with_file(verdict.action.format(call=name), call))
+        return recall_request(
+            call.tid,
+            verdict.cause,
+            with_file(verdict.action.format(call=name, argument=_argument_of(name, call)), call),
+        )
+
+
+def _argument_of(name: str, call: InterceptedCall) -> str:
+    return request_name(call.words[1] & INT) if name == "ioctl" else option_name(call.integer(1), call.integer(2))

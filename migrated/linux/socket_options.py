@@ -11,23 +11,19 @@ import errno
 import functools
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
-from migrated.core.inet_options import MULTICAST, OF_IP, OF_IPV6, OF_SOCKET, OF_TCP
+from migrated.core.inet_options import CARRIED, IP, IPV6, OPTIONS, SOCKET, TCP, UDP, options_with
 
 Option = tuple[int, int, bytes]
 """Level, number and value."""
 RESET_AT_CLOSE: Option = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
 _Name = tuple[int, int]
 
-_OF_UNIX = {"PASSCRED": socket.SO_PASSCRED, "PEEK_OFF": 42}
 _LOCKED_BUFFERS = 72
 _BUFFERS = {(socket.SOL_SOCKET, socket.SO_SNDBUF): (1, 32), (socket.SOL_SOCKET, socket.SO_RCVBUF): (2, 33)}
 """For each buffer size: its bit in SO_BUF_LOCK, and the option with which root can exceed this node's limit."""
-_OF_FAMILY: dict[int, dict[int, dict[str, int]]] = {
-    socket.AF_INET: {socket.IPPROTO_IP: OF_IP},
-    socket.AF_INET6: {socket.IPPROTO_IP: OF_IP, socket.IPPROTO_IPV6: OF_IPV6},
-}
+_OF_UNIX, _OF_INTERNET = ("SO_PASSCRED", "SO_PEEK_OFF"), ("SO_REUSEPORT",)
 _TOLERATED = {
     (socket.IPPROTO_TCP, socket.TCP_CONGESTION): (errno.ENOENT, errno.EPERM),  # this kernel lacks or forbids it
     (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY): (errno.EINVAL,),  # the socket has a port already
@@ -36,9 +32,11 @@ _VALUE_BYTES = 16
 _NUMBER = struct.Struct("i")
 
 
-def read_options(sock: socket.socket) -> list[Option]:
+def read_options(sock: socket.socket, only: Container[_Name] = OPTIONS) -> list[Option]:
     """The options that differ from a new socket's; empty for other kinds of socket.  Raises OSError."""
-    values = {name: (sock.getsockopt(*name, _VALUE_BYTES), usual) for name, usual in _defaults(sock).items()}
+    values = {
+        name: (sock.getsockopt(*name, _VALUE_BYTES), usual) for name, usual in _defaults(sock).items() if name in only
+    }
     return [
         (*name, value)
         for name, (value, usual) in values.items()
@@ -82,21 +80,32 @@ def _is_locked(sock: socket.socket, name: _Name) -> bool:
 
 
 def _defaults(sock: socket.socket) -> dict[_Name, bytes]:
-    is_known = sock.family in _OF_FAMILY and sock.type != socket.SOCK_RAW
+    is_known = sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type != socket.SOCK_RAW
     if sock.family == socket.AF_UNIX or (is_known and sock.proto in (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)):
         return _read_defaults(sock.family, sock.type)
     return {}
 
 
+def levels_of(family: int, kind: int) -> tuple[int, ...]:
+    """The levels of the options that a unix, TCP or UDP socket has."""
+    if family == socket.AF_UNIX:
+        return (SOCKET,)
+    return SOCKET, IP, *((IPV6,) if family == socket.AF_INET6 else ()), TCP if kind == socket.SOCK_STREAM else UDP
+
+
+def is_of_peer(name: _Name, kind: int) -> bool:
+    """Whether the option is one for multicast, in which an accepted TCP socket describes its client's first packet."""
+    return kind == socket.SOCK_STREAM and name in OPTIONS and "_MULTICAST_" in OPTIONS[name][0]
+
+
+def carried_options(family: int, kind: int) -> list[_Name]:
+    """The options that a move carries for such a socket, in the order in which to set them."""
+    foreign = _OF_INTERNET if family == socket.AF_UNIX else _OF_UNIX
+    names = (name for name in options_with(*CARRIED) if name[0] in levels_of(family, kind))
+    return [name for name in names if OPTIONS[name][0] not in foreign and not is_of_peer(name, kind)]
+
+
 @functools.cache
 def _read_defaults(family: int, kind: int) -> dict[_Name, bytes]:
-    """The options of a new socket, in the order in which to set them: the type of service changes the priority."""
-    levels: list[tuple[int, dict[str, int]]] = [(socket.SOL_SOCKET, _OF_UNIX)]
-    if family != socket.AF_UNIX:
-        common = _OF_FAMILY[family]
-        own = {socket.IPPROTO_TCP: OF_TCP} if kind == socket.SOCK_STREAM else {one: MULTICAST[one] for one in common}
-        levels = [*common.items(), *own.items(), (socket.SOL_SOCKET, {"REUSEPORT": socket.SO_REUSEPORT})]
-    levels.append((socket.SOL_SOCKET, OF_SOCKET))
-    names = [(level, number) for level, options in levels for number in options.values()]
     with socket.socket(family, kind) as new:
-        return {name: new.getsockopt(*name, _VALUE_BYTES) for name in names}
+        return {name: new.getsockopt(*name, _VALUE_BYTES) for name in carried_options(family, kind)}

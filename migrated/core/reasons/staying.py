@@ -235,6 +235,11 @@ class Why(Catalog):
     )
     UNREADABLE_SOCKET = "it has a socket that may not be inspected", _CLOSE_SOCKET, "socket"
     UNSUPPORTED_SOCKET = "descriptor {fd} is a {kind}", _CLOSE
+    UNUSED_PORT = (
+        "descriptor {fd} has a TCP port at which it does not listen",
+        "It can move once it listens or connects, or has closed that descriptor.",
+    )
+    UNREAD_ON_CONNECTION = "descriptor {fd} is a TCP connection with {what} to read first", _LATER
     PASSES_CREDENTIALS = "descriptor {fd} is a socket that tells who has sent something", _CLOSE
     INPUT_ON_DEMAND = "descriptor {fd} is shared input that a shim has forwarded since a recall", _CLOSE
     PEEK_OFFSET = "descriptor {fd} is a socket with SO_PEEK_OFF", _CLOSE

@@ -102,7 +102,6 @@ _CHANGED: Final[dict[str, Rule]] = {
     "socketpair": _sockets(UNIX_SOCKET),
     "bind": _SERVER,
     "listen": _SERVER,
-    "getsockname": EMULATED,
     "getpeername": EMULATED,
 }
 _FORK: Final = _recall("start a child process")

@@ -30,6 +30,7 @@ CONNECT_IN_PROGRESS = Why.CONNECTING()
 ABOUT_TO_LISTEN = Why.ABOUT_TO_LISTEN()
 """Refusal reasons for transient states."""
 _NO_ADDRESS = ("", 0)
+_PROTOCOLS = {1: "ICMP", 33: "DCCP", 58: "ICMPv6", 115: "L2TP", 132: "SCTP", 136: "UDP-Lite", 256: "SMC", 262: "MPTCP"}
 _SIOCGSKNS = 0x894C
 
 
@@ -131,6 +132,29 @@ def was_connected(sock: socket.socket) -> bool:
     return bool(info.bytes_acked or info.data_segs_in or info.data_segs_out)
 
 
+def is_only_bound(sock: socket.socket) -> bool:
+    """Whether it is a TCP socket with a port that does not listen, and has never been connected.  Raises OSError."""
+    found = describe(sock)
+    is_closed = found is not None and (found.protocol, found.state) == (TCP, CLOSED)
+    return is_closed and bool(sock.getsockname()[1]) and not was_connected(sock)
+
+
+def is_reset(sock: socket.socket) -> bool:
+    """Whether a TCP connection has ended with an error that its process has not read.  Raises OSError."""
+    return tcp_state(sock) == CLOSED and was_connected(sock) and bool(polled(sock, 0) & select.POLLERR)
+
+
+def has_urgent_data(sock: socket.socket) -> bool:
+    """Whether a byte that was sent with MSG_OOB waits in it."""
+    return bool(polled(sock, select.POLLPRI) & select.POLLPRI)
+
+
+def unread_event_reasons(sock: socket.socket, fd: int) -> list[Reason]:
+    """Why CRIU cannot move this TCP socket before its process has read something.  Raises OSError."""
+    what = "a reset" if is_reset(sock) else "urgent data" if has_urgent_data(sock) else ""
+    return [Why.UNREAD_ON_CONNECTION(fd=fd, what=what)] if what else []
+
+
 def has_peer(sock: socket.socket) -> bool:
     """Whether the socket is connected."""
     try:
@@ -193,6 +217,10 @@ def socket_reasons(pid: int, fd: int) -> list[Reason]:
 def kind_of(sock: socket.socket) -> str:
     """The name, for messages, of a kind of socket that `describe` does not support."""
     if sock.family in (socket.AF_INET, socket.AF_INET6):
-        return "raw socket" if sock.type == socket.SOCK_RAW else f"socket of protocol {sock.proto}"
+        return (
+            "raw socket"
+            if sock.type == socket.SOCK_RAW
+            else f"socket for {_PROTOCOLS.get(sock.proto, 'a protocol other than TCP and UDP')}"
+        )
     name = sock.family.name if isinstance(sock.family, socket.AddressFamily) else f"family_{sock.family}"
     return f"{name.removeprefix('AF_').lower()} socket"

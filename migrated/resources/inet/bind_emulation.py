@@ -1,9 +1,8 @@
 """Emulates bind(2) and listen(2), so that the body gets only ports that are free at home, and is reachable at once.
 
-Home chooses the port for port 0, and checks any other.  The host's kernel alone could grant a port on which another
-program listens at home, and that program would get the body's clients.  Home does not reserve the port: a process that
-binds only to find a free port must be able to pass it on.  A listen(2), or a bind(2) for UDP, returns only when
-home has opened the port, since the caller may tell a client next.
+A process that names its port is recalled, since that port may be its lock.  For port 0, home chooses one.  It does not
+reserve it, so the process is also recalled if it asks for that port before it listens or connects.  A listen(2), or a
+bind(2) for UDP, returns only when home has opened the port, since the caller may tell a client next.
 """
 
 from __future__ import annotations
@@ -17,12 +16,14 @@ from functools import partial
 from typing import Final
 
 from migrated.core.ip_packets import TCP, UDP, Address
+from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
-from migrated.probe.sockets.state import copy_socket, is_tcp_or_udp
+from migrated.probe.sockets.state import copy_socket, is_only_bound, is_tcp_or_udp
 from migrated.relay.pending_syscalls import PendingSyscalls, socket_of_call
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING
+from migrated.resources.interface.guest_side import Guest
 from omprotocol.errors import MosixError
 
 _START: Final = struct.Struct("=HH")  # family, port in network byte order
@@ -32,20 +33,19 @@ _LAYOUTS: Final[dict[int, struct.Struct]] = {
 }
 _REUSE: Final = (socket.SO_REUSEADDR, socket.SO_REUSEPORT)
 _TRIES: Final = 20
-_FIRST_UNPRIVILEGED_PORT, _CAP_NET_BIND_SERVICE = 1024, 10
 
 
 class BindEmulator(PendingSyscalls):
     """Answers bind(2) and listen(2) on TCP and UDP sockets for one guest."""
 
-    def __init__(self, network: GuestNetwork) -> None:
+    def __init__(self, guest: Guest, network: GuestNetwork) -> None:
         super().__init__()
+        self._guest = guest
         self._network = network
 
     def take(self, listener: int, call: InterceptedCall, pids: Collection[int]) -> bool:
         """Take over an intercepted bind(2) of a TCP or UDP port; False for any other.  Raises ProcessGone."""
-        status = read_status(call.tid)
-        pid = int(status["Tgid"])
+        pid = int(read_status(call.tid)["Tgid"])
         if pid not in pids:
             return False  # the caller is CRIU, during the restore
         try:
@@ -63,13 +63,22 @@ class BindEmulator(PendingSyscalls):
         ):
             sock.close()
             return False
-        may_bind = port >= _FIRST_UNPRIVILEGED_PORT or bool(int(status["CapEff"], 16) >> _CAP_NET_BIND_SERVICE & 1)
         if port:
-            outcome = partial(self._try, sock, (host, port), scope, binds=may_bind and sock.proto == UDP)
+            sock.close()
+            self._guest.recall(listener, call, Cause.NAMESPACE, f"bind the port {port}")
         else:
             outcome = partial(self._choose, sock, host, scope)
-        self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "port")
+            self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "port")
         return True
+
+    def take_name(self, listener: int, call: InterceptedCall, pids: Collection[int]) -> bool:
+        """Hold a getsockname(2) that would tell of a port which home has not reserved.  Raises ProcessGone."""
+        if (found := socket_of_call(call, pids)) is None:
+            return False
+        with found[1] as sock:
+            if is_held := is_only_bound(sock):
+                self._guest.recall(listener, call, Cause.NAMESPACE, "ask for a TCP port that it does not use yet")
+        return is_held
 
     def take_listen(self, listener: int, call: InterceptedCall, pids: Collection[int]) -> bool:
         """Take over an intercepted listen(2) of a TCP socket; False for any other.  Raises ProcessGone."""
@@ -97,15 +106,6 @@ class BindEmulator(PendingSyscalls):
         """Have home open the socket's port.  Returns False if another program has it."""
         self._network.report_ports()
         return not await self._is_taken(sock, sock.getsockname()[:2])  # home answers in order
-
-    async def _try(self, sock: socket.socket, address: Address, scope: int, *, binds: bool) -> int | None:
-        if await self._is_taken(sock, address):
-            return errno.EADDRINUSE
-        if not binds:
-            return None
-        sock.bind((*address, 0, scope) if sock.family == socket.AF_INET6 else address)
-        await self._open_at_home(sock)
-        return 0
 
     async def _is_taken(self, sock: socket.socket, address: Address) -> bool:
         known = [option for option in SHARING if option[0] == socket.SOL_SOCKET or sock.family == socket.AF_INET6]

@@ -202,6 +202,12 @@ class GuestNetwork:
         """Whether these stopped processes have a socket that is connecting, or a unix socket in a transient state."""
         return bool(self.connecting()) or has_transient_socket(pids, self.diag_socket)
 
+    @property
+    def connections(self) -> set[str]:
+        """The links of the body's TCP connections that can still send."""
+        found = self._sockets(connections=True)
+        return {f"socket:[{one.inode}]" for one in found if one.protocol == TCP and one.state in _OPEN}
+
     def connecting(self) -> list[InetSocket]:
         """The body's sockets that wait for the answer to their SYN."""
         return [one for one in self._sockets(connections=True) if one.inode and one.state == CONNECTING]

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from typing import ClassVar
 
 from msgspec.structs import replace
 
+from migrated.core.ip_packets import TCP
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
+from migrated.core.syscall_table import numbers_of
 from migrated.images.tcp import uses_network
+from migrated.linux.ipv6 import has_ipv6
 from migrated.linux.seccomp_notify import BIND, EPOLL_CTL, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
 from migrated.probe.fdinfo import EPOLL_CTL_ADD
-from migrated.probe.sockets.state import copy_socket, idle_sockets
+from migrated.probe.fds import socket_links
+from migrated.probe.sockets.state import copy_socket, idle_sockets, is_tcp_or_udp, unread_event_reasons
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
+from migrated.resources.inet.forwarded_options import OptionWatch
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.inherited import SharedConnections, is_shared_socket
 from migrated.resources.inet.messages import (
@@ -33,19 +39,24 @@ from migrated.resources.inet.messages import (
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.wire.messages import BodyEnded, Message
+from omprotocol.reason import Reason
 from omprotocol.rhythm import BEAT_S
+
+_SOCKET, _GETSOCKNAME = numbers_of("socket getsockname")
+_OPTIONS_POLL_S = 4 * BEAT_S
 
 
 class GuestInet(GuestSide):
     handles: ClassVar[tuple[type[Message], ...]] = (Frame, PortReply, SocketInputReady)
-    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, EPOLL_CTL)
+    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, EPOLL_CTL, _SOCKET, _GETSOCKNAME)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._network = GuestNetwork(guest.link, guest.outputs, guest.idle)
         guest.cleanup.callback(self._network.close)
-        self._ports = BindEmulator(self._network)
+        self._ports = BindEmulator(guest, self._network)
         self.emulators.append(self._ports)
+        self._options = OptionWatch()
         self._configured: Awaitable[None] | None = None
         if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
             self._configured = arrival.in_background(lambda: self._network.configure(guest.jail.init_pid, addresses))
@@ -62,15 +73,23 @@ class GuestInet(GuestSide):
         apply_socket_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
         self._shared.hold(arrival.host_pids.values())
         self._network.prepare_port_report()
+        self._options.changes(arrival.host_pids.values(), self._network.connections)  # home has these
         self._network.add_shortcuts()
 
     def resume(self) -> None:
         self._network.start()
 
     async def run(self) -> None:
-        while self._shared.held:
-            await self.guest.idle.next_poll(BEAT_S)
-            self._shared.report_closed(self.guest.jail.pids())
+        while self._network.diag_socket is not None:
+            await self.guest.idle.next_poll(BEAT_S if self._shared.held else _OPTIONS_POLL_S)
+            if self._shared.held:
+                self._shared.report_closed(self.guest.jail.pids())
+            self._forward_options()
+
+    def _forward_options(self) -> None:
+        if connections := self._network.connections:
+            for change in self._options.changes(self.guest.jail.pids(), connections):
+                self.guest.link.post(change)
 
     def handle(self, message: Message) -> None:
         match message:
@@ -84,8 +103,18 @@ class GuestInet(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number == EPOLL_CTL:
             return self._holds_watch(listener, call)
-        take = self._ports.take if call.number == BIND else self._ports.take_listen
+        if call.number == _SOCKET:
+            return self._holds_ipv6(listener, call)
+        take = {BIND: self._ports.take, LISTEN: self._ports.take_listen, _GETSOCKNAME: self._ports.take_name}[
+            call.number
+        ]
         return take(listener, call, self.guest.jail.pids())
+
+    def _holds_ipv6(self, listener: int, call: InterceptedCall) -> bool:
+        """If home lacks IPv6 too, the jail's filter has failed the call already."""
+        if is_held := call.integer(0) == socket.AF_INET6 and not has_ipv6():
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "use IPv6, which its host lacks")
+        return is_held
 
     def _holds_watch(self, listener: int, call: InterceptedCall) -> bool:
         """An epoll entry for a shared socket would outlive its descriptor only at home."""
@@ -106,6 +135,8 @@ class GuestInet(GuestSide):
         self._shared.report_closed(pids)
         if for_dump:
             await network.drain()
+            if unread := _unread_events(pids):
+                return [Obstacle(why, Severity.TRANSIENT) for why in unread]
             if network.has_unowned_self_connection:
                 return [Obstacle(Why.UNREAD_SELF_CONNECTION(), Severity.TRANSIENT)]  # home cannot reopen it
         return [Obstacle(Why.CONNECTIONS_UNSETTLED(), Severity.UNSETTLED)] if network.is_unsettled(pids) else []
@@ -113,6 +144,7 @@ class GuestInet(GuestSide):
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
         self._shared.report_closed(departure.pids)
+        self._forward_options()
         if departure.states is None:
             self._network.stop()
             self._network.return_unaccepted(departure.pids)
@@ -157,3 +189,12 @@ class GuestInet(GuestSide):
         if self._shared.held:
             self._shared.report_closed(self.guest.jail.pids())
         await self._network.flush()
+
+
+def _unread_events(pids: Iterable[int]) -> list[Reason]:
+    reasons = []
+    for pid in pids:
+        for fd in socket_links(pid).values():
+            with copy_socket(pid, fd) as sock:
+                reasons += unread_event_reasons(sock, fd) if is_tcp_or_udp(sock) and sock.proto == TCP else []
+    return reasons

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import logging
 import os
 import socket
 from collections.abc import Callable
@@ -36,10 +37,12 @@ from migrated.resources.inet.accepted import IncomingConnection, IncomingConnect
 from migrated.resources.inet.addresses import BoundSocket, UnacceptedConnection
 from migrated.resources.inet.bound_ports import BoundPorts
 from migrated.resources.inet.closed_connections import ClosedConnections
+from migrated.resources.inet.forwarded_options import apply_change
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.messages import (
     ConnectionEnd,
     Frame,
+    OptionsChanged,
     SharedConnectionClosed,
     SocketInputReady,
     SocketInputWanted,
@@ -52,6 +55,7 @@ from migrated.resources.inet.user_sockets import is_in_use, start_connect
 from migrated.wire.message_link import MessageLink
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 STREAMS_MAX = 4096
 _HANDSHAKE_S = scaled(10.0)
 _DRAIN_TIMEOUT_S = scaled(60.0)
@@ -129,6 +133,14 @@ class HomeNetwork:
         for stream in [one for one in self._streams if one.kept and one.ends == (closed.remote, closed.local)]:
             stream.leave()
 
+    def change_options(self, change: OptionsChanged) -> None:
+        """Give the real socket of a connection the options that the body has set."""
+        for stream in (one for one in self._streams if one.ends == (change.remote, change.local)):
+            try:
+                apply_change(stream.outer, change, self._user)
+            except OSError as error:
+                _log.warning("network.option_not_set", extra={"address": change.remote, "why": str(error)})
+
     def attach(self, user: Credentials, link: MessageLink) -> None:
         """Serve the body at the other end of `link` as `user`.  It gets no input before `resume`.  Raises OSError."""
         self._user = user
@@ -138,6 +150,7 @@ class HomeNetwork:
             if kept.found.protocol == TCP and kept.found.remote[1]:
                 if kept.found.state != CLOSED and not kept.was_used:
                     ends = normalize_address(kept.found.local), normalize_address(kept.found.remote)
+                    kept.clear_thresholds()
                     inner = self._ensure_namespace().adopt(ends[1], ends[0])
                     tell = partial(self._announce_input, *ends) if kept.is_shared else None
                     self._add(SplicedConnection(inner, kept.sock, self._ended, kept=kept, tell=tell))
@@ -370,8 +383,14 @@ class HomeNetwork:
         return stream.is_output_forwarded and stream.is_input_delivered and stream not in self._undelivered
 
     @property
-    def has_inherited(self) -> bool:
-        return bool(self._inherited)
+    def needs_polls(self) -> bool:
+        """Whether `take_closed` or `look_for_urgent_data` could find anything."""
+        return bool(self._inherited or self._streams)
+
+    def look_for_urgent_data(self) -> None:
+        """Have the process recalled if one of its connections has urgent data."""
+        for stream in () if self._is_held else self._streams:
+            stream.look_for_urgent_data()
 
     def take_closed(self) -> list[InheritedSocket]:
         """Remove and return the inherited sockets that the body has closed, so that the deputies can close them too."""
@@ -512,6 +531,7 @@ class HomeNetwork:
 
     def _add(self, stream: SplicedConnection) -> None:
         self._streams.add(stream)
+        stream.stop_at_urgent_data(self._request_recall)
         if stream.ends is not None:
             self._closed.forget(stream.ends)
 

@@ -17,6 +17,7 @@ from migrated.resources.inet.messages import (
     InternalConnections,
     NetworkPlan,
     NotAccepted,
+    OptionsChanged,
     PortReply,
     PortsBound,
     SharedConnectionClosed,
@@ -49,6 +50,7 @@ class HomeInet(HomeSide):
         CheckPort,
         SharedConnectionClosed,
         ConfirmOutput,
+        OptionsChanged,
     )
 
     def __init__(self, home: Home) -> None:
@@ -106,6 +108,8 @@ class HomeInet(HomeSide):
                 self._network.wanted(message)
             case SharedConnectionClosed():
                 self._network.leave(message)
+            case OptionsChanged():
+                self._network.change_options(message)
             case NotAccepted(call=call):
                 self._network.requeue_unaccepted(call)
             case ChoosePort(number=number, protocol=protocol, is_6=is_6):
@@ -115,9 +119,10 @@ class HomeInet(HomeSide):
                 session.link.post(PortReply(number, 0 if is_taken else address[1]))
 
     def needs_polls(self) -> bool:
-        return self._network.has_inherited
+        return self._network.needs_polls
 
     def poll(self) -> None:
+        self._network.look_for_urgent_data()
         for kept in self._network.take_closed():
             self.home.close_in_deputies(kept.numbers)
 

@@ -22,6 +22,8 @@ from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import is_shut
 from migrated.resources.inet.user_sockets import pktinfo_and_recverr
 
+_THRESHOLDS = ((socket.SOL_SOCKET, socket.SO_RCVLOWAT), (socket.IPPROTO_TCP, socket.TCP_CORK))
+
 
 @dataclass
 class InheritedSocket:
@@ -40,6 +42,12 @@ class InheritedSocket:
     told_arrivals: bool = False
     told_errors: bool = False
     options: list[Option] = field(default_factory=list)
+
+    def clear_thresholds(self) -> None:
+        """Have a connection pass data on at once, unless it is shared.  The body's own socket holds it back now."""
+        if not self.is_shared:
+            before, self.options = self.options, [one for one in self.options if one[:2] not in _THRESHOLDS]
+            set_options(self.sock, self.options, before)
 
     def apply_options(self, options: list[Option]) -> None:
         """Apply those of the body's `options` that it has changed while away.  Raises OSError."""

@@ -7,6 +7,7 @@ import enum
 import msgspec
 
 from migrated.core.ip_packets import Address
+from migrated.linux.socket_options import Option
 from migrated.probe.sockets.state import OpenSocket
 from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.resources.inet.replacement.tcp_queues import ReceiveQueue
@@ -65,6 +66,15 @@ class SharedConnectionClosed(Message, tag="SharedConnectionClosed"):
 
     local: Address
     remote: Address
+
+
+class OptionsChanged(Message, tag="OptionsChanged"):
+    """Guest to home: the forwarded options of the body's TCP connection were `before`, and are `now`."""
+
+    local: Address
+    remote: Address
+    before: list[Option]
+    now: list[Option]
 
 
 class ChoosePort(Message, tag="PortAsked"):
@@ -147,6 +157,7 @@ class ConnectionEnd(msgspec.Struct, array_like=True):
     """A returning tree's end of a TCP connection.
 
     `received` is None if nothing is unread.  `is_shut`: it can send no more.  `peer_link`: for PeerPlace.TREE.
+    `is_reset`: for PeerPlace.CLOSED, a reset follows the unread data, and not end of file.
     """
 
     found: OpenSocket
@@ -154,6 +165,7 @@ class ConnectionEnd(msgspec.Struct, array_like=True):
     received: ReceiveQueue | None = None
     is_shut: bool = False
     peer_link: str = ""
+    is_reset: bool = False
 
     @property
     def unread(self) -> bytes:

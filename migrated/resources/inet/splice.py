@@ -16,6 +16,7 @@ from collections.abc import Callable
 from migrated.core.ip_packets import Address
 from migrated.linux.poll import readable
 from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
+from migrated.probe.sockets.state import has_urgent_data
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import SendQueue, read_sent
@@ -41,6 +42,8 @@ class OneWaySplice:
         self.finished = False
         self.total_bytes = 0
         self.forwards_end = True
+        self.must_wait: Callable[[], bool] = lambda: False
+        """Asked before each read.  If it is true, the splice pauses."""
 
     @property
     def is_empty(self) -> bool:
@@ -101,6 +104,9 @@ class OneWaySplice:
         self._is_writing = wanted
 
     def _read(self) -> None:
+        if self.must_wait():
+            self.pause()
+            return
         try:
             data = self._receive()
         except (BlockingIOError, InterruptedError):
@@ -217,6 +223,15 @@ class SplicedConnection:
         """Remove and return what the stopped body has sent, and the real socket has not taken.  Call `close` next."""
         count = unread_bytes(self.inner)
         return self._outward.rest[0] + (self.inner.recv(count, socket.MSG_DONTWAIT) if count else b"")
+
+    def stop_at_urgent_data(self, request_recall: Callable[[], bool]) -> None:
+        """Leave urgent data, which a read would skip, in the real socket if the process can come home for it."""
+        self._inward.must_wait = lambda: has_urgent_data(self.outer) and request_recall()
+
+    def look_for_urgent_data(self) -> None:
+        """Call this regularly, because urgent data alone does not make a socket readable."""
+        if not self.ended and self._inward.must_wait():
+            self._inward.pause()
 
     def want(self, count: int) -> None:
         """Read up to `count` bytes from a shared socket, because the body waits for them."""

@@ -1,4 +1,4 @@
-"""Finds what a move would not carry of an internet socket.
+"""Finds what a move would not carry of a socket.
 
 Options are compared with those of a new socket.  Every number is tried, so the options of later kernels are found too.
 
@@ -14,38 +14,32 @@ import socket
 from collections.abc import Container, Iterable
 from typing import Final
 
-from migrated.core.inet_options import IP, IPV6, SETTABLE, SOCKET, TCP, UDP
+from migrated.core.inet_options import IP, IPV6, SOCKET, TCP, UDP, OptionHandling, option_name, options_with
 from migrated.core.reasons.staying import Why
+from migrated.linux.socket_options import carried_options, is_of_peer, levels_of
 from migrated.probe.fds import socket_links
-from migrated.probe.sockets.state import copy_socket, has_peer, is_tcp_or_udp, kind_of
+from migrated.probe.sockets.state import (
+    copy_socket,
+    has_peer,
+    is_only_bound,
+    is_tcp_or_udp,
+    kind_of,
+    unread_event_reasons,
+)
 from omprotocol.reason import Reason
 
 _VALUE_BYTES: Final = 256
-_LEVELS: Final = {
-    SOCKET: ("SOL_SOCKET", 128),
-    IP: ("IPPROTO_IP", 64),  # netfilter's begin there
-    IPV6: ("IPPROTO_IPV6", 80),
-    TCP: ("IPPROTO_TCP", 64),
-    UDP: ("IPPROTO_UDP", 128),
+_ENDS: Final = {SOCKET: 128, IP: 64, IPV6: 80, TCP: 64, UDP: 128}
+"""The end of the option numbers of each level."""
+_UNREAD: Final = {
+    *options_with(OptionHandling.PASSING, OptionHandling.STATE, OptionHandling.READ_AT_HOME),
+    *((IPV6, number) for number in (64, 65, 68, 69)),  # netfilter's
 }
-"""The name of each level, and the end of its option numbers."""
-_NO_SETTINGS: Final = {
-    # SO_ERROR, GET_FILTER, PEERNAME, ACCEPTCONN, PEERSEC, INCOMING_CPU, MEMINFO, INCOMING_NAPI_ID, COOKIE,
-    # NETNS_COOKIE, BUF_LOCK, PEERPIDFD
-    SOCKET: (4, 26, 28, 30, 31, 49, 55, 56, 57, 71, 72, 77),
-    IP: (9, 52),  # IP_PKTOPTIONS, PROTOCOL
-    IPV6: (6, 64, 65, 68, 69),  # IPV6_2292PKTOPTIONS; netfilter's
-    # TCP_MAXSEG, WINDOW_CLAMP, INFO, TIMESTAMP, CC_INFO, SAVED_SYN, ZEROCOPY_RECEIVE
-    TCP: (2, 10, 11, 24, 26, 28, 35),
-    UDP: (),
-}
-"""Options that report a state, or that must not be read because reading has an effect."""
-_FROM_THE_PEER: Final = ((IP, 32), (IPV6, 17))
-"""IP_MULTICAST_IF and IPV6_MULTICAST_IF.  An accepted TCP socket has the interface of its client there."""
+"""These are no settings, and reading some of them has an effect."""
 
 
 def uncarried_reasons(pids: Iterable[int], dormant: Container[int] = ()) -> list[Reason]:
-    """What the internet sockets of these stopped processes have that a move would lose.  Raises OSError.
+    """What the sockets of these stopped processes have that a move would lose.  Raises OSError.
 
     Not for running processes: a socket that one closes meanwhile would keep its port until it has been examined.
     """
@@ -53,13 +47,30 @@ def uncarried_reasons(pids: Iterable[int], dormant: Container[int] = ()) -> list
     holders = {link: (pid, fd) for pid in pids for link, fd in socket_links(pid, dormant).items()}
     for pid, fd in holders.values():
         with copy_socket(pid, fd) as sock:
-            if sock.family in (socket.AF_INET, socket.AF_INET6) and (why := _uncarried(sock)):
+            if sock.family in (socket.AF_INET, socket.AF_INET6, socket.AF_UNIX) and (why := _uncarried(sock)):
                 reasons.append(Why.UNSUPPORTED_SOCKET(fd=fd, kind=why))
+            elif is_tcp_or_udp(sock) and sock.proto == TCP:
+                reasons += [Why.UNUSED_PORT(fd=fd)] if _holds_unused_port(sock) else unread_event_reasons(sock, fd)
     return reasons
 
 
+def _holds_unused_port(sock: socket.socket) -> bool:
+    """Such a socket is a lock or a reservation, and home would not learn when it is closed.
+
+    After a failed connect(2) a socket looks the same, but has given up its port.
+    """
+    if not is_only_bound(sock):
+        return False
+    with socket.socket(sock.family) as probe:
+        try:
+            probe.bind(sock.getsockname())
+        except OSError:
+            return True
+    return False
+
+
 def _uncarried(sock: socket.socket) -> str:
-    if not is_tcp_or_udp(sock):
+    if sock.family != socket.AF_UNIX and not is_tcp_or_udp(sock):
         return kind_of(sock)
     if sock.family == socket.AF_INET6:
         names = [sock.getsockname(), *([sock.getpeername()] if has_peer(sock) else [])]
@@ -73,18 +84,17 @@ def _uncarried_option(sock: socket.socket) -> str:
     for (level, number), usual in _defaults(sock.family, sock.type).items():
         with contextlib.suppress(OSError):  # it does not apply in the socket's state
             if sock.getsockopt(level, number, _VALUE_BYTES) != usual:
-                return f"option {number} of {_LEVELS[level][0]}"
+                return option_name(level, number)
     return ""
 
 
 @functools.cache
 def _defaults(family: int, kind: int) -> dict[tuple[int, int], bytes]:
-    is_tcp = kind == socket.SOCK_STREAM
+    names = {(level, number) for level in levels_of(family, kind) for number in range(1, _ENDS[level])}
     defaults = {}
     with socket.socket(family, kind) as new:
-        for level in (SOCKET, IP, *((IPV6,) if family == socket.AF_INET6 else ()), TCP if is_tcp else UDP):
-            for number in sorted({*range(1, _LEVELS[level][1])} - {*SETTABLE.get(level, ()), *_NO_SETTINGS[level]}):
-                if not (is_tcp and (level, number) in _FROM_THE_PEER):
-                    with contextlib.suppress(OSError):  # this kernel has no such option
-                        defaults[level, number] = new.getsockopt(level, number, _VALUE_BYTES)
+        for name in sorted(names - _UNREAD - {*carried_options(family, kind)}):
+            if not is_of_peer(name, kind):
+                with contextlib.suppress(OSError):  # this kernel has no such option
+                    defaults[name] = new.getsockopt(*name, _VALUE_BYTES)
     return defaults

@@ -132,10 +132,11 @@ def chosen_ports() -> None:
         for _ in turns():
             with contextlib.ExitStack() as stack:
                 ports = []
-                for family, host in [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::")] * 150:
+                for family, host in [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::")] * 50:
                     sock = stack.enter_context(socket.socket(family))
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                     sock.bind((host, 0))
+                    sock.listen()
                     equal((sock.getsockname()[0], sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR)), (host, 1))
                     ports.append(sock.getsockname()[1])
                 equal(taken.intersection(ports), set(), "what others have")

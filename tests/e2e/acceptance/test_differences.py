@@ -210,22 +210,6 @@ CASES = {
         "(s := socket.socket(socket.AF_UNIX)).bind(name := '/tmp/..' + path), s.connect('/tmp/peer'), s.recv(99)",
         "s.getsockname() == name",
     ],
-    "port-after-bind": [
-        "0",
-        "(s := socket.socket()).bind(('', 20000 + PID))",
-        f"$ ! {PYTHON} -c 'import socket; socket.socket().bind((\"\", 20000 + PID))'",
-    ],
-    "urgent-data": [
-        "parent (s := socket.create_server(('', 20000 + os.getpid()))), os.dup2(s.fileno(), 9, False)",
-        "0",
-        "(s := socket.create_connection(('127.0.0.1', 20000 + PARENT))).send(b'!', socket.MSG_OOB)",
-        python("select.select([], [], [socket.socket(fileno=copy(PARENT, 9)).accept()[0]], 3)[2]"),
-    ],
-    "socket-option": [
-        "(s := socket.create_server(('', 0))), os.dup2(s.fileno(), 9)",
-        "s.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)",
-        python("socket.socket(fileno=copy(PID, 9)).getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)"),
-    ],
     "edge-repeated": [
         "(poll := select.epoll()).register(os.eventfd(1), select.EPOLLIN | select.EPOLLET), poll.poll(0)",
         "not poll.poll(0)",

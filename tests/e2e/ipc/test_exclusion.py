@@ -19,6 +19,8 @@ def test_a_bound_address_stays_taken_until_it_is_closed(home: Node) -> None:
         for made, address, refusal in (
             ("socket.AF_UNIX", "\0lock", "does not listen at it yet"),
             ("socket.AF_UNIX, socket.SOCK_DGRAM", "\0lock", "unix datagram socket"),
+            ("socket.AF_INET", ("127.0.0.1", 7650), "has a TCP port at which it does not listen"),
+            ("socket.AF_INET", ("127.0.0.1", 0), "has a TCP port at which it does not listen"),
         ):
             migrate(home, job, 2)
             taken = ask(job, f"s = socket.socket({made}); s.bind({address!r}); [s.getsockname()]")

@@ -60,8 +60,8 @@ def test_new_connections_come_from_home(home: Node, cluster: Cluster) -> None:
             assert own.startswith(f"{HOME}:")
             assert ask(mover, "say hello") == f"hello@{own}"
             assert ask(mover, f"datagram {SERVER} 7000 one") == f"one@{HOME} {SERVER}"
-            assert ask(mover, "listen 7001") == "listening"
-            assert called(mover, far, 7001) == "b'WHO'"
+            port = int(ask(mover, "listen 0").removeprefix("listening at "))
+            assert called(mover, far, port) == "b'WHO'"
             assert ask(mover, "hang-up") == "hung up"
             assert read_line(server) == f"{own} ended"
 
@@ -70,7 +70,7 @@ def test_open_sockets_keep_working_on_every_node(home: Node, cluster: Cluster) -
     far = cluster.nodes[3]
     with start(far, PYTHON, "/tmp/echo_server.py") as server, start(home, PYTHON, "/tmp/talker.py", user="om") as mover:
         own = ask(mover, f"call {SERVER} 7000")
-        assert ask(mover, "listen 7002") == "listening"
+        assert ask(mover, "listen 7002") == "listening at 7002"
         assert ask(mover, f"datagram {SERVER} 7000 one") == f"one@{HOME} {SERVER}"
         sockets = links_of_sockets(home, mover)
         for place in (2, 3, "home", 2, "home"):

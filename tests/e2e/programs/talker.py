@@ -19,7 +19,7 @@ def answer(word: str) -> str:
         return "hung up"
     if command == "listen":
         sockets["listen"] = socket.create_server(("0.0.0.0", int(rest[0])))
-        return "listening"
+        return f"listening at {sockets['listen'].getsockname()[1]}"
     if command == "accept":
         client, address = sockets["listen"].accept()
         with client:

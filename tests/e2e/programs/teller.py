@@ -24,10 +24,12 @@ def do(turn):
     elif DEED == "close inherited":
         inherited[turn].close()
     elif DEED == "listen":
-        kept.append(socket.create_server(("127.0.0.1", ports[turn])))
+        kept.append(socket.create_server(("127.0.0.1", 0)))
+        os.symlink(str(kept[-1].getsockname()[1]), f"port{turn}")
     elif DEED == "bind":
         kept.append(socket.socket(type=socket.SOCK_DGRAM))
-        kept[-1].bind(("127.0.0.1", ports[turn]))
+        kept[-1].bind(("127.0.0.1", 0))
+        os.symlink(str(kept[-1].getsockname()[1]), f"port{turn}")
     elif DEED == "lockf for reading":
         with open("file") as file:
             kept.append(os.dup(file.fileno()))
@@ -42,10 +44,10 @@ def check(turn):
     if DEED == "write program":
         subprocess.run(["./program"], check=True)
     elif DEED == "listen":
-        socket.create_connection(("127.0.0.1", ports[turn])).close()
+        socket.create_connection(("127.0.0.1", int(os.readlink(f"port{turn}")))).close()
     elif DEED == "bind":
         with socket.socket(type=socket.SOCK_DGRAM) as client:
-            client.connect(("127.0.0.1", ports[turn]))
+            client.connect(("127.0.0.1", int(os.readlink(f"port{turn}"))))
             client.send(b"a refusal is reported by the next call")
             client.send(b"")
     else:
@@ -77,15 +79,9 @@ def hear(turn):
             assert worker.is_alive()
 
 
-def free_ports():
-    probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(ROUNDS)]
-    return [probe.getsockname()[1] for probe in probes]
-
-
 os.chdir(tempfile.mkdtemp())
 os.mknod("file")
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
-ports = free_ports()
 inherited = [open(f"file{turn}", "w") for turn in range(ROUNDS if DEED == "close inherited" else 0)]
 for file in inherited:
     fcntl.flock(file, fcntl.LOCK_EX)

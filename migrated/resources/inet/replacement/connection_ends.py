@@ -11,7 +11,7 @@ from migrated.core.ip_packets import TCP, Address
 from migrated.linux.queues import unread_bytes, unsent_bytes
 from migrated.probe.fds import socket_links
 from migrated.probe.sockets.inet_diag import InetSocket
-from migrated.probe.sockets.state import CLOSED, OpenSocket, copy_socket, describe, was_connected
+from migrated.probe.sockets.state import CLOSED, OpenSocket, copy_socket, describe, is_reset, was_connected
 from migrated.resources.inet.messages import ConnectionEnd, PeerPlace
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import is_shut, read_received, read_sent
@@ -82,6 +82,6 @@ def _without_peer(sock: socket.socket, found: OpenSocket, peer: InetSocket | Non
     """No process has the other end, so its queues cannot be read."""
     received = read_received(sock)
     if received.has_ended:
-        return ConnectionEnd(found, PeerPlace.CLOSED, received, is_shut(sock))
+        return ConnectionEnd(found, PeerPlace.CLOSED, received, is_shut(sock), is_reset=is_reset(sock))
     is_new = peer is not None and peer.state == found.state == _ESTABLISHED and not (peer.unread or unsent_bytes(sock))
     return ConnectionEnd(found, PeerPlace.UNACCEPTED) if is_new else None

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.queues import disconnect_socket
 from migrated.linux.socket_options import Option, set_options
 from migrated.probe.sockets.state import OpenSocket
 from migrated.relay.holders import Holders
@@ -76,8 +77,11 @@ class NewConnections:
                 self.made[link] = self._opened.enter_context(socket.socket(end.found.family))
         elif end.peer is PeerPlace.CLOSED:
             self.made[link], far = self._pair(end.found)
-            fill(far, end.unread, is_last=True)
-            fill(self.made[link], b"", is_last=end.is_shut)
+            fill(far, end.unread, is_last=not end.is_reset)
+            if end.is_reset:
+                disconnect_socket(far)
+            else:
+                fill(self.made[link], b"", is_last=end.is_shut)
         elif end.peer is PeerPlace.TREE and (other := self._ends.get(end.peer_link)) is not None:
             self.made[link], self.made[end.peer_link] = near, far = self._pair(end.found, other.found)
             fill(far, end.unread, is_last=other.is_shut)

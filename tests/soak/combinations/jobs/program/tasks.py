@@ -227,6 +227,7 @@ TASKS = {
     "flock-beside": _appending(_flock_of_another_file),
     "lock-file": _appending(_lock_file),
     "pid-lock": Task(_under_pid_lock, functools.partial(lines_of, _TABLE), Path(_TABLE).touch),
+    "bound-port": _appending(functools.partial(_bound_address, socket.AF_INET)),
     "abstract-name": _appending(functools.partial(_bound_address, socket.AF_UNIX)),
     "large-file": Task(_through_large_file, _rows_of_large_file, lambda: Path(_TABLE).write_bytes(bytes(1 << 19))),
     "rename": Task(_rename_into_place),
