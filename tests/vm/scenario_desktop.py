@@ -75,9 +75,11 @@ def test_a_job_of_a_classic_snap_runs_on_a_host_without_its_profile(pair: Pair) 
 
 def test_no_job_moves_to_a_clock_that_differs_and_the_doctor_says_so(pair: Pair) -> None:
     home, host = pair
+    job = home.start(f"{WORKER} idle")
+    job.goes_on()
     host.root("date -s '10 minutes'")
     report = home.run("mosctl doctor", timeout=3 * PATIENCE_S).output
-    refused = home.run(f"mosrun -{host.number} true")
+    refused = home.run(f"migrate {job.pid} {host.number}")
     host.root("date -s '10 minutes ago'")
     assert re.search(r"the clock of node \d+ is (59|60)\d s ahead", refused.output), refused.output
     assert re.search(r"FAILED +clock +its clock is (59|60)\d s ahead", report), report
