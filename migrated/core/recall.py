@@ -6,8 +6,6 @@ import enum
 import errno
 from typing import Final, NamedTuple
 
-from migrated.core.reasons.staying import Why
-
 
 class Cause(enum.StrEnum):
     """The cause of a recall.  The values are part of the shim protocol."""
@@ -106,5 +104,3 @@ RULES: Final = {
         "it was about to watch with epoll a descriptor that a process at home shares", RUNS_AWAY, is_optional=True
     ),
 }
-RUNS_32_BIT: Final = Why.STARTED_32_BIT()
-"""A reason why a host cannot capture a process for a restore in place."""

@@ -15,7 +15,6 @@ from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.staying import Why
-from migrated.core.recall import RUNS_32_BIT
 from migrated.core.refusals import listed
 from migrated.guest.dump import offsets_of
 from migrated.guest.freeze import freeze_for_capture
@@ -191,7 +190,7 @@ def _why_not_captured(all_pids: list[int], living: list[int]) -> str:
     if not living:
         return Why.ALL_ENDED()
     # Reading the state of a 32-bit program takes 64-bit system calls, which would kill it.
-    return RUNS_32_BIT if any(map(is_32_bit, living)) else listed(flag_reasons(living))
+    return Why.STARTED_32_BIT() if any(map(is_32_bit, living)) else listed(flag_reasons(living))
 
 
 def _zombies(living: list[int]) -> dict[int, int]:

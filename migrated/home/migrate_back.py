@@ -31,7 +31,6 @@ from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.processors import register_reasons, repair_loaders, trace_returned
 from migrated.home.receive_memory import receive_memory
-from migrated.home.recovery.notices import announce_difference
 from migrated.home.return_plan import check_room, end_outdated_deputies, forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
 from migrated.inplace.attachments import Attachments
@@ -111,8 +110,6 @@ class PlannedReturn:
         self.restore.finish(before_running, last_step)
         self.new_children.close()
         self.back.is_home = True
-        for notice in self.back.notices:
-            announce_difference(home, notice)
 
 
 async def migrate_back(

@@ -31,7 +31,6 @@ class GuestLargeForks(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        arrival.needs.intercepts_forks = True
         self._is_watching = False
 
     def at_barrier(self, arrival: Arrival) -> None:

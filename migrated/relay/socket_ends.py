@@ -22,10 +22,6 @@ from collections.abc import Callable
 from migrated.linux import kernel_features
 from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.sockets.state import polled
-from migrated.relay.ancillary import (
-    RIGHTS_BYTES,
-    descriptors_in,
-)
 from migrated.relay.ends import Post, Sink, Source
 from migrated.relay.messages import Broken, Closed, EndOfInput
 
@@ -33,8 +29,6 @@ _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
 _SEND_BUFFER_BYTES = 16 << 20
-_SEARCH_BYTES = 4096
-"""How much of a stream is searched at a time for the byte that carries descriptors."""
 
 
 class SocketSource(Source):
@@ -162,26 +156,20 @@ def first_packet(frames: bytes) -> tuple[bytes, int]:
     return frames[_LENGTH.size : end], end
 
 
-def read_socket(
-    sock: socket.socket,
-    flags: int = 0,
-    most_bytes: int = _READ_BYTES,
-    *,
-    fds: list[int] | None = None,
-) -> bytes:
+def read_socket(sock: socket.socket, flags: int = 0, most_bytes: int = _READ_BYTES) -> bytes:
     """Read the available bytes of a stream, or one framed packet; b"" at end of file.  Raises BlockingIOError.
 
-    Passed descriptors are appended to `fds`; without that list they raise DescriptorsPassed.
+    Passed descriptors raise DescriptorsPassed.
     """
     flags |= socket.MSG_DONTWAIT
     try:
         if sock.type == socket.SOCK_STREAM:
-            return _receive(sock, most_bytes, flags, fds)
+            return _receive(sock, most_bytes, flags)
         (waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4))
-        packet = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags, fds)
+        packet = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags)
     except ConnectionError:  # its peer has gone without reading all
         return b""
-    if not (packet or fds) and polled(sock, select.POLLRDHUP) & select.POLLRDHUP:
+    if not packet and polled(sock, select.POLLRDHUP) & select.POLLRDHUP:
         return b""
     return _LENGTH.pack(len(packet)) + packet
 
@@ -234,36 +222,8 @@ def _peek(sock: socket.socket, count: int) -> tuple[int, bool]:
     return len(data) or count, bool(received_flags & socket.MSG_CTRUNC)
 
 
-def _read_stream(sock: socket.socket, count: int, fds: list[int]) -> tuple[bytes, bytes]:
-    """Read up to `count` bytes: those before the first that carries descriptors, and the rest.
-
-    The receiver may read the earlier bytes with read(2), which would discard the descriptors.  The kernel shows where
-    they begin only to a reader that takes one byte at a time.
-    """
-    before = bytearray()
-    while len(before) < min(count, _SEARCH_BYTES):
-        try:
-            byte = read_socket(sock, most_bytes=1, fds=fds)
-        except BlockingIOError:  # another process has read the rest
-            if before:
-                break
-            raise
-        if fds:
-            with contextlib.suppress(BlockingIOError):
-                left = count - len(before) - 1
-                byte += read_socket(sock, most_bytes=left, fds=fds) if left else b""
-            return bytes(before), byte
-        if not byte:
-            break
-        before += byte
-    return bytes(before), b""
-
-
-def _receive(sock: socket.socket, count: int, flags: int, fds: list[int] | None) -> bytes:
-    room = 0 if fds is None else RIGHTS_BYTES
-    data, ancillary, received_flags, _ = sock.recvmsg(count, room, flags | socket.MSG_CMSG_CLOEXEC)
-    if fds is not None:
-        fds += descriptors_in(ancillary)
+def _receive(sock: socket.socket, count: int, flags: int) -> bytes:
+    data, _, received_flags, _ = sock.recvmsg(count, 0, flags)
     if received_flags & socket.MSG_CTRUNC and not flags & socket.MSG_PEEK:
         raise DescriptorsPassed
     return data

@@ -48,12 +48,6 @@ def announce_taken_id(home: HomeState, why: str, number: int) -> None:
     )
 
 
-def announce_difference(home: HomeState, what: str) -> None:
-    """The job has come home, and `what` is not as it was."""
-    _log.warning("home.returned_changed", extra={"pid": home.pid, "what": as_utf8(what)})
-    show(home, f"process {home.pid} has come home, but {what}.")
-
-
 def announce_rollback(home: HomeState, undone: Undone) -> list[str]:
     """The job's files have been set back, or some of them.  Returns the sentences that its user is shown."""
     notices = [] if undone.directory is None else [kept_files_notice(home.pid, str(undone.directory))]

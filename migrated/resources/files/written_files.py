@@ -49,10 +49,6 @@ class WrittenFiles:
                 if entry.kind == "file" and entry.access != os.O_RDONLY:
                     self._holders[entry.device, entry.inode][process.facts.pid].append(entry.fd)
 
-    def links(self) -> list[str]:
-        """The deputies' links in /proc to the files that they have not closed."""
-        return [f"/proc/{pid}/fd/{fds[0]}" for holders in self._holders.values() for pid, fds in holders.items()]
-
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[socket.socket]:
         """Answer the file server of `session`.  Yields its end of the channel."""

@@ -156,7 +156,7 @@ class PeerPlace(enum.StrEnum):
 class ConnectionEnd(msgspec.Struct, array_like=True):
     """A returning tree's end of a TCP connection.
 
-    `received` is None if nothing is unread.  `is_shut`: it can send no more.  `peer_link`: for PeerPlace.TREE.
+    `received` is None if it is not accepted.  `is_shut`: it can send no more.  `peer_link`: for PeerPlace.TREE.
     `is_reset`: for PeerPlace.CLOSED, a reset follows the unread data, and not end of file.
     """
 

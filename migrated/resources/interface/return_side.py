@@ -35,8 +35,6 @@ class Return:
     reasons: list[Reason] = field(default_factory=list)
     is_home: bool = False
     needs_shim: bool = False
-    notices: list[str] = field(default_factory=list)
-    """What the user must be told if the return succeeds."""
     sides: Sequence[ReturnSide] = ()
     locked_in_flight: dict[int, int] = field(default_factory=dict)
     """`OpenFile.fd` of a file that is only in flight -> the shim's descriptor that holds its flock(2) lock."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from migrated.core.file_locks import FLOCK, OPEN_FILE, POSIX, TO_THE_END, FileLock
-from migrated.images.image import HEADER_BYTES, empty_image, frame
+from migrated.images.image import empty_image, frame
 from migrated.images.messages import FileLockEntry
 
 _IMAGE = "filelocks.img"
@@ -19,11 +19,6 @@ _FLAGS = {POSIX: 1, FLOCK: 2, OPEN_FILE: 4}  # FL_POSIX, FL_FLOCK, FL_OFD in CRI
 def with_file_locks(images: dict[str, bytes], locks: Iterable[FileLock]) -> dict[str, bytes]:
     """The images with these locks added."""
     return images | {_IMAGE: images.get(_IMAGE, empty_image(_IMAGE)) + b"".join(map(_framed, locks))}
-
-
-def has_file_locks(images: dict[str, bytes]) -> bool:
-    """Whether there is a lock in the images."""
-    return len(images.get(_IMAGE, b"")) > HEADER_BYTES
 
 
 def _framed(lock: FileLock) -> bytes:

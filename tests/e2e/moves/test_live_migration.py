@@ -221,8 +221,8 @@ def test_pages_that_only_siblings_share_keep_a_tree_where_it_is(home, holder):
     assert "shares memory since a fork" in refusal(home, at_home, 2)
     move(home, away, 2)
     assert {ask(away, order) for order in ("random 48", "fork", "fork", "fork", "rewrite")} == {"ok"}
-    for to in (3, "home"):
-        assert "shares memory since a fork" in refusal(home, away, to)
+    assert "shares memory since a fork" in refusal(home, away, 3)
+    move(home, away, "home")
     assert ask(at_home, "check") == ask(away, "check") == "ok"
 
 

@@ -243,7 +243,6 @@ def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -
     logged, expected = len(home.log()), outcome(home, state, "at home")
     assert expected[1] == 0
     assert outcome(home, state, "moved") == expected, home.log()[logged:]
-    assert "home.returned_changed" not in home.log()[logged:]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from migrated.core.ip_packets import TCP, Address
-from migrated.linux.queues import unread_bytes, unsent_bytes
+from migrated.linux.queues import unsent_bytes
 from migrated.probe.fds import socket_links
 from migrated.probe.sockets.inet_diag import InetSocket
 from migrated.probe.sockets.state import CLOSED, OpenSocket, copy_socket, describe, is_reset, was_connected
@@ -67,7 +67,7 @@ def _addresses(found: OpenSocket | InetSocket) -> tuple[Address, Address]:
 def _with_home(sock: socket.socket, found: OpenSocket) -> ConnectionEnd | None:
     if unsent_bytes(sock):  # home takes it soon
         return None
-    return ConnectionEnd(found, PeerPlace.HOME, read_received(sock) if unread_bytes(sock) else None, is_shut(sock))
+    return ConnectionEnd(found, PeerPlace.HOME, read_received(sock), is_shut(sock))
 
 
 def _with_itself(sock: socket.socket, found: OpenSocket, peer: socket.socket, link: str) -> ConnectionEnd | None:

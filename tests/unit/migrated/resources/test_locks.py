@@ -14,7 +14,7 @@ from migrated.core.lock_ranges import Ranges, with_range, without_range
 from migrated.images.image import decode
 from migrated.inplace.fd_diff import loses_lock
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
+from migrated.resources.locks.lock_images import with_file_locks
 
 SPAN = st.tuples(st.integers(0, 40), st.integers(0, 10))
 
@@ -39,8 +39,6 @@ def test_struct_flock_round_trips(start: int, end: int) -> None:
 def test_locks_are_added_to_the_images() -> None:
     locks = [FileLock(300, 4, POSIX, WRITE, 5, 14), FileLock(301, 5, FLOCK, 0), FileLock(300, 6, OPEN_FILE, 0, 7, 9)]
     images = with_file_locks(with_file_locks({"core-1.img": b""}, locks[:1]), locks[1:])
-    assert has_file_locks(images)
-    assert not has_file_locks({})
     entries = decode("filelocks.img", images["filelocks.img"])
     found = [[entry.flag, entry.type, entry.pid, entry.fd, entry.start, entry.len] for entry in entries]
     assert found == [[1, 1, 300, 4, 5, 10], [2, 0, 301, 5, 0, 0], [4, 0, 300, 6, 7, 3]]
