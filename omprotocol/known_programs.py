@@ -37,7 +37,6 @@ class ProgramProfile(NamedTuple):
     """It may read its mounts, cgroups or network in /proc/PID."""
     keeps_name: bool = False
     """Its first process executes no other program."""
-    opens_fifos: bool = True
     writes_if_mapping_fails: bool = False
     """If it cannot map its output, it writes the same bytes from memory."""
     maps_finished: tuple[str, ...] = ()
@@ -74,7 +73,7 @@ class ProgramProfile(NamedTuple):
 
 
 UNKNOWN: Final = ProgramProfile()
-COMPILATION: Final = ProgramProfile(keeps_name=True, opens_fifos=False, replaces=(b".o",))
+COMPILATION: Final = ProgramProfile(keeps_name=True, replaces=(b".o",))
 """Of every job in a compiler jail."""
 
 _GCC: Final = ("cc", "c++", "gcc", "g++", "gfortran")

@@ -42,7 +42,7 @@ from omprotocol.reason import Reason
 
 DESCRIPTORS_MAX: Final = 64
 IN_CONTAINER: Final = NotPlaced.START_CONFINED(what="namespaces of its own, as in a container")
-_KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
+_KINDS: Final = frozenset({"file", "deleted", "pipe", "tty", "null", "socket"})
 _NAMESPACES: Final = ("pid", "pid_for_children", "mnt", "net", "ipc", "uts", "user", "time", "cgroup")
 _POLICIES: Final = (os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_IDLE)
 _PERSONALITY: Final = 0x0020000 | 0x0040000 | 0x0200000  # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT

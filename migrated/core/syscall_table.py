@@ -222,14 +222,7 @@ _SYSTEM_V: Final = Recall(Cause.SYSTEM_V)
 
 # Files.
 
-_O_WRONLY, _O_ACCMODE, _O_CREAT, _O_NONBLOCK, _O_ASYNC = 0o1, 0o3, 0o100, 0o4000, 0o20000
-
-
-def _open(flags: int) -> Rule:
-    """A non-blocking open for writing may be of a FIFO whose reader is at home.  touch(1) also has O_CREAT."""
-    return ByArgument(flags, {(_O_WRONLY | _O_NONBLOCK,): EMULATED}, AT_HOME, mask=_O_ACCMODE | _O_NONBLOCK | _O_CREAT)
-
-
+_O_ASYNC = 0o20000
 _STAT: Final = ByOption(STATS_OPTION, AT_HOME)
 _STAT_AT: Final = ByOption(STATS_OPTION, AT_HOME)
 _POLL: Final = ByOption(POLLS_OPTION, ANYWHERE)
@@ -328,7 +321,7 @@ _INOTIFY: Final = Recall(Cause.SYSTEM_CALL, "change what it watches with inotify
 TABLE: Final[dict[int, tuple[str, Rule]]] = {
     0: ("read", AT_HOME),
     1: ("write", AT_HOME),
-    2: ("open", _open(1)),
+    2: ("open", AT_HOME),
     3: ("close", AT_HOME),
     4: ("stat", _STAT),
     5: ("fstat", _STAT),
@@ -583,7 +576,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     254: ("inotify_add_watch", _INOTIFY),
     255: ("inotify_rm_watch", _INOTIFY),
     256: ("migrate_pages", _self_or_tree(0)),
-    257: ("openat", _open(2)),
+    257: ("openat", AT_HOME),
     258: ("mkdirat", AT_HOME),
     259: ("mknodat", AT_HOME),
     260: ("fchownat", AT_HOME),

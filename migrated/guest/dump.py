@@ -103,7 +103,7 @@ class GuestDump:
         departure = Departure(guest.pids(), answer, images_dir=str(self._images))
         await guest.detach(departure)
         departure.host_pids = jail.host_pids()
-        answer.keys = guest.relays.keys(departure.host_pids)
+        answer.keys = guest.relays.keys()
         async with guest.saving(departure):
             until_asleep(jail.pids())
             # Just after the dump a stop is not visible.

@@ -99,7 +99,7 @@ class GuestCapture:
         return cls(guest, snapshots, zombies)
 
     def check_for_point(self) -> None:
-        """Raise Stays if the tree can have no point.  `message` would detach its FIFOs and sockets, which can show."""
+        """Raise Stays if the tree can have no point.  `message` would detach its sockets, which can show."""
         if what := lacking_in([snapshot.state for snapshot in self._snapshots.values()]):
             raise Stays(WhyLost.POINT_LACKS(what=what))
 
@@ -115,7 +115,7 @@ class GuestCapture:
         find_shared(states)
         find_displaced(departure.files, {pid: state.pid for pid, state in states.items()}, self._guest.relays.slave)
         answer.state, *answer.members = map(encode_state, states.values())
-        answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
+        answer.links = self._guest.relays.links()
         answer.offsets = offsets_of(departure.pids[0])
         answer.attributes = read_attributes(states, self._guest.affinities)
         async with self._guest.saving(departure):

@@ -24,10 +24,8 @@ def lacking_in(states: Collection[BodyState]) -> str:
 
 def _lacking_descriptor(file: OpenFile) -> str:
     match file.kind:
-        case "file" | "directory":
+        case "file" | "directory" | "pipe":
             return ""
-        case "pipe":
-            return "" if file.link.startswith("pipe:") else "FIFO"
         case "tty":
             return "pseudo terminal" if file.link in _MASTERS else ""
         case "device":

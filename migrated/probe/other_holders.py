@@ -7,7 +7,6 @@ import os
 from collections.abc import Iterator
 
 from migrated.linux.cached_stat import stat_cached
-from migrated.probe.fds import open_flags
 from migrated.probe.relatives import is_outside
 from migrated.probe.shared_readings import possible_holders
 from migrated.probe.status import ProcessVanished, parent_of
@@ -27,15 +26,6 @@ def is_held_elsewhere(pids: set[int], wanted: set[str], files: set[tuple[int, in
     Where names are ambiguous, pass `files`: the descriptor's (device, inode) must then be among them too.
     """
     return any(descriptors_elsewhere(pids, wanted, files))
-
-
-def is_read_elsewhere(pids: set[int], wanted: set[str], files: set[tuple[int, int]]) -> bool:
-    """Whether a process outside the tree has one of these FIFOs open for reading.  See `is_held_elsewhere`."""
-    for _, (pid, number) in descriptors_elsewhere(pids, wanted, files):
-        with contextlib.suppress(OSError):  # closed meanwhile
-            if not open_flags(pid, number) & (os.O_WRONLY | os.O_PATH):
-                return True
-    return False
 
 
 def held_elsewhere(pids: set[int], wanted: set[str]) -> set[str]:

@@ -19,7 +19,7 @@ OtherEnds = list[tuple[int, int]]
 
 
 def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
-    """Find the outside holders of each relayed pipe, FIFO or unix socket that the tree reads from.
+    """Find the outside holders of each relayed pipe or unix socket that the tree reads from.
 
     Returns the PID and open flags of their descriptors, by `Descriptor.key`.  A child that the running tree has forked
     since `found` is not outside.

@@ -1,14 +1,9 @@
-"""Detects whether threads have run since the last poll.  A thread that has not run is still in the same wait.
-
-Reads /proc/PID/task/TID/schedstat, which never blocks.
-Source of the format: Documentation/scheduler/sched-stats.rst.
-"""
+"""Waits until threads have stopped running."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import re
 import time
 from collections.abc import Callable, Iterable
@@ -16,44 +11,19 @@ from collections.abc import Callable, Iterable
 from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import read_proc
 from migrated.probe.maps import read_threads
-from migrated.probe.status import is_computing, read_schedstat, state_of
+from migrated.probe.status import state_of
 
 _ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 _IDLE_LOOKS = 4
 """So many in a row must find no thread busy, since the threads are not all seen at the same moment."""
 _FUSE_WAIT = re.compile(b"request_wait_answer|fuse_.*request")
 """The kernel function in which a thread waits for a FUSE server, or the caller into which it is inlined."""
-_PASSING_WAIT = re.compile(b"^0$|seccomp|" + _FUSE_WAIT.pattern)
 _IMPOSED_WAIT = re.compile(b"^0$|freezer|get_signal|" + _FUSE_WAIT.pattern)
 """The kernel shows 0 for a thread that is still on a run queue, which it can be for a while after it has blocked.
 
 Some builds inline the trap of the cgroup freezer into get_signal.
 """
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
-
-
-class Activity:
-    """Remembers each thread's run time from one poll to the next."""
-
-    def __init__(self) -> None:
-        self._ran: dict[str, tuple[int, ...]] = {}
-
-    def may_have_blocked(self, pids: Iterable[int]) -> bool:
-        """Whether a thread of these processes may have entered a new wait since the previous call."""
-        before, self._ran = self._ran, {}
-        for pid in pids:
-            if not is_computing(pid):
-                with contextlib.suppress(OSError):  # it has ended
-                    self._ran |= {thread: _time_run(pid, thread) for thread in os.listdir(f"/proc/{pid}/task")}
-        return any(not time_run or before.get(thread) != time_run for thread, time_run in self._ran.items())
-
-
-def _time_run(pid: int, thread: str) -> tuple[int, ...]:
-    """The thread's schedstat counters; empty if the kernel does not provide them."""
-    with contextlib.suppress(OSError):
-        counts = read_schedstat(f"{pid}/task/{thread}")
-        return counts if any(counts) else ()
-    return ()
 
 
 def until_asleep(pids: Iterable[int]) -> None:
@@ -73,13 +43,6 @@ async def until_idle(pids: Callable[[], Iterable[int]]) -> None:
     while (looks := 0 if any(map(_has_busy_thread, pids())) else looks + 1) < _IDLE_LOOKS:
         pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         await asyncio.sleep(_SHORTEST_PAUSE_S if looks else pause_s)
-
-
-def is_passing_through(tid: int) -> bool:
-    """Whether a thread in a system call runs, or waits for its supervisor or a file, and so goes on by itself."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        return bool(_PASSING_WAIT.search(read_proc(tid, "wchan"))) or state_of(tid) in "RD"
-    return False
 
 
 def _has_busy_thread(pid: int) -> bool:

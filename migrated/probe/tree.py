@@ -63,7 +63,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     @property
     def internal_pipes(self) -> set[str]:
-        """Keys of the pipes and FIFOs of which the tree holds both ends.  They move with it."""
+        """Keys of the pipes and FIFOs of which the tree holds both ends.  Such pipes move with it."""
         return internal_pipes([entry for one in self.all_processes for entry in one.descriptors])
 
     @property

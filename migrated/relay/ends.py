@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from migrated.relay.messages import Broken, Data, EndOfInput, Taken
 from migrated.relay.output_order import OutputOrder
-from migrated.relay.reopen import read_nonblocking, reopen_nonblocking
+from migrated.relay.reopen import read_nonblocking
 from migrated.wire.messages import Message
 
 WINDOW_BYTES = 128 << 10
@@ -357,16 +357,3 @@ def _polls_as(fd: int, wanted: int) -> bool:
     poll = select.poll()
     poll.register(fd, select.POLLIN)
     return any(event & wanted for _, event in poll.poll(0))
-
-
-def reading_end(fd: int) -> int:
-    """A new descriptor from which a Source can read the pipe or FIFO `fd`.  Raises OSError.
-
-    Normally this is a separate, non-blocking description.  But poll(2) reports no hang-up on a FIFO that was opened
-    after its last writer closed.  In that case the result is a duplicate of `fd`, which can block if a new writer
-    appears between poll and read: read it with `read_nonblocking`.
-    """
-    own = reopen_nonblocking(fd, os.O_RDONLY)
-    if hung_up(fd) and not hung_up(own):
-        os.dup2(fd, own, inheritable=False)
-    return own

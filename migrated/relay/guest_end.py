@@ -10,10 +10,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from migrated.linux.cached_stat import stat_cached
 from migrated.linux.queues import unread_bytes, unsent_bytes
 from migrated.probe.fds import Descriptor
-from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink, Source
 from migrated.relay.messages import Data, InputWanted, PipeResized, TerminalInputUnread
 from migrated.relay.peek_ahead import PeekedCopy
@@ -29,16 +27,15 @@ from migrated.wire.relay_spec import RelaySpec
 class GuestRelay:
     """One relay in the guest shim.
 
-    `body_fd`: the body's end, until it is handed over.  `identity`: CRIU's name for that end; a FIFO has none and is
-    identified by `inode`.  `withheld`: unread input that was taken back from the body.  `is_filled`: whether the body's
-    end holds input that cannot go back.  `size_bytes`: the capacity of a pipe or FIFO as home last knew it.
+    `body_fd`: the body's end, until it is handed over.  `identity`: CRIU's name for that end.
+     `withheld`: unread input that was taken back from the body.  `is_filled`: whether the body's
+    end holds input that cannot go back.  `size_bytes`: the capacity of a pipe as home last knew it.
     `is_client`: the body has made this connection on this host.
     """
 
     spec: RelaySpec
     body_fd: int
     identity: str
-    inode: int = 0
     source: Source | None = None
     sink: Sink | None = None
     withheld: bytes = b""
@@ -55,7 +52,7 @@ class GuestRelay:
         self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))
 
     def begin(self) -> None:
-        """Before the body runs, restore the capacity, unread input and closed state of a pipe or FIFO."""
+        """Before the body runs, restore the capacity, unread input and closed state of a pipe."""
         if self.spec.size_bytes and (end := self.sink or self.source) is not None:
             resize(end.fd, self.spec.size_bytes)
             self.size_bytes = size_of(end.fd)
@@ -68,9 +65,9 @@ class GuestRelay:
             self.source.hang_up()
 
     def report_size(self, post: Post) -> None:
-        """Tell home if the body has changed the capacity of its pipe or FIFO."""
+        """Tell home if the body has changed the capacity of its pipe."""
         end = self.sink or self.source
-        if self.spec.kind in PIPES and end is not None and end.fd >= 0 and size_of(end.fd) != self.size_bytes:
+        if self.spec.kind == "pipe" and end is not None and end.fd >= 0 and size_of(end.fd) != self.size_bytes:
             self.size_bytes = size_of(end.fd)
             post(PipeResized(self.spec.relay, self.size_bytes))
 
@@ -91,7 +88,7 @@ class GuestRelay:
             return AnnouncedInput(
                 (slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True
             )
-        status = stat_cached(f"/proc/self/fd/{sink.fd}")  # a FIFO is a file of home, which may not answer
+        status = os.fstat(sink.fd)
         return AnnouncedInput(
             (status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer
         )
@@ -129,8 +126,6 @@ class GuestRelay:
         return self.withheld
 
     def _is_at(self, entry: Descriptor) -> bool:
-        if self.spec.is_fifo:
-            return entry.kind == "fifo" and entry.inode == self.inode
         return entry.target == self.identity
 
     def _peek_socket(self, pids: Iterable[int]) -> bytes:

@@ -10,11 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
 
-from migrated.probe.fds import read_descriptors, socket_links
-from migrated.ptrace.process_state import OpenFile
+from migrated.probe.fds import socket_links
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Broken, Data, EndOfInput, InputAvailable, InputPeeked, Taken
@@ -57,31 +56,14 @@ class GuestRelays:
         """The descriptors that the body inherits through CRIU: its end of each pipe and socket, by CRIU's key."""
         return {relay.spec.key: relay.body_fd for relay in self.by_number.values() if not relay.spec.is_terminal}
 
-    def keys(self, host_pids: Mapping[int, int]) -> dict[int, str]:
-        """The name of each relay in a dump made now (see RelaySpec), by relay number.
+    def keys(self) -> dict[int, str]:
+        """The name of each relay in a dump made now (see RelaySpec), by relay number."""
+        return {number: relay.identity for number, relay in self.by_number.items() if relay.identity}
 
-        A FIFO that no process of the tree has open is left out.
-        """
-        keys = {number: relay.identity for number, relay in self.by_number.items() if relay.identity}
-        fifos = {relay.inode: number for number, relay in self.by_number.items() if relay.spec.is_fifo}
-        for pid, host_pid in host_pids.items() if fifos else ():
-            for entry in read_descriptors(host_pid):
-                if entry.kind == "fifo" and entry.inode in fifos:
-                    keys.setdefault(fifos[entry.inode], f"{pid}/{entry.fd}")
-        return keys
-
-    def links(self, files: Iterable[OpenFile]) -> dict[int, str]:
-        """The target of each relay's link in the body's /proc/PID/fd, by number.  `files`: the tree's open files."""
-        fifos = {file.inode: file.link for file in files if file.kind == "pipe"}
-        links: dict[int, str] = {}
-        for number, relay in self.by_number.items():
-            if relay.spec.is_terminal:
-                links[number] = os.readlink(f"/proc/self/fd/{self.slave}")
-            elif relay.identity:
-                links[number] = relay.identity
-            elif relay.inode in fifos:
-                links[number] = fifos[relay.inode]
-        return links
+    def links(self) -> dict[int, str]:
+        """The target of each relay's link in the body's /proc/PID/fd, by number."""
+        terminals = (number for number, relay in self.by_number.items() if relay.spec.is_terminal)
+        return self.keys() | {number: os.readlink(f"/proc/self/fd/{self.slave}") for number in terminals}
 
     def handed_over(self) -> None:
         """Finish the setup once the body has its descriptors, and start to read its sockets.

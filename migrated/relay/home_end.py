@@ -15,13 +15,12 @@ from migrated.probe.fds import Descriptor
 from migrated.probe.pipe_peers import OtherEnds
 from migrated.probe.relatives import only_waits_for
 from migrated.probe.sockets.unix_diag import unix_sockets
-from migrated.probe.tree import PIPES
-from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
+from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up
 from migrated.relay.packet_ends import PacketSource
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.peek_ahead import PeekAheadSource
-from migrated.relay.read_on_demand import SharedSource, SplitPipeSource, TokenSource
-from migrated.relay.reopen import put_in_front, read_nonblocking, size_of
+from migrated.relay.read_on_demand import SplitPipeSource, TokenSource
+from migrated.relay.reopen import put_in_front, read_nonblocking, reopen_nonblocking, size_of
 from migrated.wire.relay_spec import RelaySpec
 
 _log = logging.getLogger(__name__)
@@ -78,15 +77,14 @@ class HomeRelay:
             self.fd = -1
 
     def inspect_pipe(self, others: OtherEnds) -> None:
-        """Work out how to relay this pipe or FIFO.  `others`: the processes outside the tree that have it open."""
+        """Work out how to relay this pipe.  `others`: the processes outside the tree that have it open."""
         descriptor = self.descriptor
         self.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *(flags for _, flags in others)))
         # Reading on demand needs a reader that blocks; a non-blocking one cannot be seen to wait.
         waits = descriptor.has_tokens or not (self.packets or descriptor.flags & os.O_NONBLOCK)
         self._readers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_WRONLY}
         self._writers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_RDONLY}
-        # Data left in a FIFO belongs to the next process that opens it.
-        self.is_shared = waits and (bool(self._readers) or self.is_fifo)
+        self.is_shared = waits and bool(self._readers)
         if self.inward and not (self.is_shared or self._readers or self.packets):
             self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
 
@@ -102,12 +100,12 @@ class HomeRelay:
         """
         copied, self._copied = self._copied, b""
         if copied:
-            with contextlib.suppress(BlockingIOError):  # another process opened the FIFO and read them first
+            with contextlib.suppress(BlockingIOError):  # another process opened it in /proc and read them first
                 read_nonblocking(self.fd, len(copied))
 
     def fits_in_spec(self, unread: bytes) -> bool:
         """Whether `unread`, the input that the previous host returned, can go to the next host inside the RelaySpec."""
-        return self.descriptor.kind in PIPES and len(unread) <= _AHEAD_BYTES
+        return self.descriptor.kind == "pipe" and len(unread) <= _AHEAD_BYTES
 
     def spec(self, key: str, unread: bytes) -> RelaySpec:
         """Describe this relay for the next host.  `unread`: the input that the last host returned."""
@@ -122,24 +120,22 @@ class HomeRelay:
             spec.is_accepted = bool(own) and (not peer or sum(one.name == own for one in unix_sockets().values()) > 1)
         elif self.fits_in_spec(unread):
             spec.ahead, spec.is_over = unread + self._copied, self._is_over()
-        if self.descriptor.kind in PIPES and self.fd >= 0:
+        if self.descriptor.kind == "pipe" and self.fd >= 0:
             spec.size_bytes = size_of(self.fd)
         return spec
 
     def _is_over(self) -> bool:
-        if self.fd < 0 or self.descriptor.kind != "pipe":  # a FIFO may get another peer meanwhile
+        if self.fd < 0:
             return False
         if self.inward:
             return hung_up(self.fd) and unread_bytes(self.fd) == len(self._copied)
         return has_no_reader(self.fd)
 
     def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
-        """Create the paused source that reads this pipe or FIFO for the body.  Raises OSError."""
-        fd = reading_end(self.fd)
+        """Create the paused source that reads this pipe for the body.  Raises OSError."""
+        fd = reopen_nonblocking(self.fd, os.O_RDONLY)
         if not self.is_shared:
             return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
-        if self.descriptor.fd < 0:  # opened while away, so its other readers are unknown
-            return SharedSource(self.number, fd, post, paused=True)
         if self.descriptor.has_tokens:
             return TokenSource(self.number, fd, post, paused=True)
         has_both_ends = self.descriptor.is_parted or (self.is_lent and self._readers <= self._writers)
@@ -158,17 +154,13 @@ class HomeRelay:
 
     @property
     def must_not_read_ahead(self) -> bool:
-        """Whether other processes may want what a polling body would leave, and it could not be put back."""
-        if not self.is_shared or self.fd < 0:
+        """Whether other processes may want what a polling body would leave."""
+        if not self.is_shared or self.fd < 0 or self.descriptor.has_tokens:
             return False
-        if self.is_socket:
-            return True
-        if self.descriptor.flags & os.O_CLOEXEC:
-            return False
-        return isinstance(self.source, PeekAheadSource) and not (hung_up(self.fd) or self._is_body_sole_reader())
+        return self.is_socket or (self.is_lent and not self._is_body_sole_reader())
 
     def take_back(self, data: bytes) -> None:
-        """Put input that the body has not read back into the pipe or FIFO."""
+        """Put input that the body has not read back into the pipe."""
         try:
             put_in_front(self.fd, data)
         except OSError as error:  # the pipe is full and cannot grow; the body's exit must still be reported
@@ -223,9 +215,7 @@ class HomeRelay:
     @property
     def key(self) -> str:
         """The name of the relayed file in the CRIU images dumped at home (see RelaySpec)."""
-        if not self.is_fifo:
-            return self.descriptor.key
-        return next((f"{holder}/{numbers[0]}" for holder, numbers in self.numbers.items()), "")
+        return self.descriptor.key
 
     @property
     def is_terminal(self) -> bool:
@@ -241,11 +231,6 @@ class HomeRelay:
     def is_listener(self) -> bool:
         """Whether it is a listening socket."""
         return self.is_socket and self.fd >= 0 and listens(self.fd)
-
-    @property
-    def is_fifo(self) -> bool:
-        """Whether it is a named pipe."""
-        return self.descriptor.kind == "fifo"
 
     @property
     def is_waiting(self) -> bool:

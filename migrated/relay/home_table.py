@@ -90,7 +90,7 @@ class HomeRelays:
         return next((relay for relay in self.relays if relay.is_terminal), None)
 
     def specs(self, keys: dict[int, str] | None = None, unread: dict[int, bytes] | None = None) -> list[RelaySpec]:
-        """Describe the relays that the next guest shim must build, without FIFOs and sockets that the body has closed.
+        """Describe the relays that the next guest shim must build, without sockets that the body has closed.
 
         In a move from one host to another, `keys` and `unread` come from the previous host: by relay number, the name
         in its CRIU images and the input that the body has not read.
@@ -98,8 +98,7 @@ class HomeRelays:
         return [
             relay.spec((keys or {}).get(relay.number, relay.key), (unread or {}).get(relay.number, b""))
             for relay in self.relays
-            if (keys is None or relay.number in keys or not (relay.is_fifo or relay.is_socket))
-            and (relay.fd >= 0 or not relay.is_socket)
+            if (keys is None or relay.number in keys or not relay.is_socket) and (relay.fd >= 0 or not relay.is_socket)
         ]
 
     def attach(self, post: Post, call_home: Callable[[], None] | None) -> None:
@@ -275,16 +274,12 @@ class HomeRelays:
             relay.front = b"" if relay.fits_in_spec(front) else front
 
     def left_behind(self, taken: Container[int]) -> None:
-        """After a move to another host, clean up the relays whose numbers are not in `taken`.
-
-        Those created while away are released, and FIFOs lose their source and sink.
-        """
+        """After a move to another host, release the relays that were created while away and are not in `taken`."""
         for relay in [one for one in self.relays if one.number not in taken]:
-            is_new = relay.descriptor.fd < 0 and not relay.is_waiting
-            for end in (relay.source, relay.sink):
-                if end is not None and (is_new or relay.is_fifo):
-                    end.close()
-            if is_new:
+            if relay.descriptor.fd < 0 and not relay.is_waiting:
+                for end in (relay.source, relay.sink):
+                    if end is not None:
+                        end.close()
                 self.release(relay)
 
     def close(self) -> None:

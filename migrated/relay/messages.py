@@ -108,7 +108,7 @@ class Closed(Message, tag="Closed"):
 
 
 class PipeResized(Message, tag="PipeResized"):
-    """From the host, before a move: the body has changed the capacity of this pipe or FIFO."""
+    """From the host, before a move: the body has changed the capacity of this pipe."""
 
     relay: int
     size_bytes: int

@@ -38,7 +38,7 @@ class PeekAheadSource(SharedSource):
         if isinstance(answer, PeekedInputRead) and not self.ended:
             count = max(0, min(answer.count, self._copied_bytes))
             self._copied_bytes -= count
-            with contextlib.suppress(BlockingIOError):  # another process opened the FIFO and read it first
+            with contextlib.suppress(BlockingIOError):  # another process opened it in /proc and read it first
                 read_nonblocking(self.fd, count)
             if answer.is_over:
                 self._copied_bytes = 0
@@ -97,7 +97,7 @@ class PeekedCopy:
             return
         self._timer = asyncio.get_running_loop().call_later(pause_s, self._tick, min(2 * pause_s, _GUEST_POLL_S))
         if self._waiting and self._sink.is_written and not unread_bytes(self._sink.fd):
-            with contextlib.suppress(BrokenPipeError, BlockingIOError):  # a FIFO, which the body may open again
+            with contextlib.suppress(BrokenPipeError, BlockingIOError):  # the body has closed its end
                 self._left_bytes, self._waiting = os.write(self._sink.fd, self._waiting), b""
         self.report_read()
 

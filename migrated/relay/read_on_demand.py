@@ -4,9 +4,8 @@ In `while read file; do gzip $file; done` each gzip inherits the list as its inp
 parent's connections.  Home must not consume such input unless the body reads it.  So home announces that input is
 available, the guest shim watches for a process that blocks on it, and home then reads only as much as that asks for.
 
-A body that waits in poll(2) or select(2), or only peeks, may read less than it is given.  Nothing can be put back into
-a socket, so it is recalled.  The same goes for a pipe that it has inherited across execve(2), since the others probably
-want the rest.  Of any other pipe it is given up to 4 KiB, or one token of make's jobserver.
+A body that waits in poll(2) or select(2), or only peeks, may read less than it is given, and the others would miss the
+rest.  So it is recalled, unless the input is a pipe whose other readers only wait for it, or make's jobserver.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Access to pipes, FIFOs and terminals through new open file descriptions, so that shared ones keep their flags."""
+"""Access to pipes and terminals through new open file descriptions, so that shared ones keep their flags."""
 
 from __future__ import annotations
 

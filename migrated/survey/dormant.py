@@ -41,7 +41,7 @@ def dormant_numbers(root: ProcessStatus, tables: Tables, is_refused: Callable[[D
         if entry.kind in _SOCKETS:
             return entry.fd in of_parents_loop or bool(is_refused(entry))
         if entry.kind in PIPES:
-            return entry.key in unsplit_pipes or _is_polled(entry)
+            return entry.kind == "fifo" or entry.key in unsplit_pipes or _is_polled(entry)
         return entry.kind in ("anon", "device", "master") and entry.target != SIGNALS
 
     numbers = {entry.fd for entry in inherited if must_stay(entry)}

@@ -20,8 +20,7 @@ FIRST_NEW, LAST_NEW = 1 << 32, 1 << 62
 class RelaySpec(msgspec.Struct):
     """Describes one open file description that stays at home.
 
-    `key`: CRIU's name for it in the images of this move.  For a FIFO, which CRIU opens by path, it is "PID/FD" of a
-    process that holds it.
+    `key`: CRIU's name for it in the images of this move.
 
     `inward`: data flows from home to the body.  `outward`: from the body to home.  `packets`: each write is a packet.
     `is_lent`: when the body ends, what it has not read of this pipe is returned for other readers.
@@ -32,7 +31,7 @@ class RelaySpec(msgspec.Struct):
     no path.  `abstract`: the same for abstract names.  `is_accepted`: the own one is a listener's name.
     `is_shared`: processes at home have the connection too, so a shutdown differs from a close.
 
-    Pipes and FIFOs: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
+    Pipes: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
     follows it, or the pipe has no reader.  `size_bytes`: the capacity, 0 for the default.
     """
 
@@ -65,8 +64,3 @@ class RelaySpec(msgspec.Struct):
     def is_socket(self) -> bool:
         """Whether it is a unix socket."""
         return self.kind == "unix"
-
-    @property
-    def is_fifo(self) -> bool:
-        """Whether it is a named pipe."""
-        return self.kind == "fifo"

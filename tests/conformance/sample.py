@@ -17,7 +17,7 @@ _TOGETHER = (
     rights/memory_wishes rights/mapped_how limits/data limits/large_counts
     """,
     """
-    queues/semaphores queues/own fifos/server fifos/line_by_line terminals/own_pty terminals/pty_away
+    queues/semaphores queues/own terminals/own_pty terminals/pty_away
     watches/inotify watches/inotify_begun_away
     """,
     """

@@ -39,7 +39,8 @@ from omprotocol.errors import MosixError
 _EVENTS = frozenset({COUNTER, SET, SIGNALS, TIMER, "anon_inode:[pidfd]"})
 _PAIRED = "pipe", "unix"
 _ONLY_AGAINST_MOVES = {
-    one.code for one in (Why.ABSTRACT_SELF_CONNECTION, Why.ABSTRACT_LISTENER, Why.UNIX_DATAGRAMS, Why.ABOUT_TO_LISTEN)
+    one.code
+    for one in (Why.FIFO, Why.ABSTRACT_SELF_CONNECTION, Why.ABSTRACT_LISTENER, Why.UNIX_DATAGRAMS, Why.ABOUT_TO_LISTEN)
 }
 _YAMA, _ADMIN_ONLY = Path("/proc/sys/kernel/yama/ptrace_scope"), 2
 

@@ -206,9 +206,9 @@ class Why(Catalog):
     PIPE_BY_PATH = "descriptor {fd} only names a pipe or FIFO (O_PATH)", _CLOSE
     BOTH_PIPE_ENDS = "holds both ends of a pipe that others hold too", _PARENT
     POLLED_PIPE = "descriptor {fd} is a non-blocking or packet-mode pipe that others read too", _PARENT
-    SHARED_FIFO = (
-        "holds both ends of a FIFO that others hold too: {path}",
-        "If that is the jobserver of GNU make, run make with --jobserver-style=pipe. " + _PARENT,
+    FIFO = (
+        "has the FIFO {path} open",
+        "A pipe made with | can move. If that is the jobserver of GNU make, run make with --jobserver-style=pipe.",
     )
     CONSOLE = "leads the session of a console", "Move the programs that it starts instead."
     SHARED_MASTER = (

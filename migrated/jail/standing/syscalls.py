@@ -69,9 +69,9 @@ def _sockets(unix: Rule) -> Rule:
 
 
 def _open(flags: int) -> Rule:
-    """Intercept every open that could succeed on a FIFO of home.  `flags`: the number of that argument.
+    """Intercept the opens by which a client joins a FIFO jobserver.  `flags`: the number of that argument.
 
-    A blocking open for reading needs no interception.  It finds no writer on the host, and waits for its recall.
+    A blocking open for reading is too frequent for that.  It causes a recall, like the open of any other FIFO.
     """
     unless_read = ByArgument(flags, {(os.O_RDONLY,): AT_HOME}, EMULATED, mask=os.O_ACCMODE | os.O_NONBLOCK)
     unless_new = ByArgument(flags, {(_O_NEW,): AT_HOME}, unless_read, mask=_O_NEW)
@@ -86,7 +86,6 @@ _PIDFD: Final = "open a pidfd"
 _CHANGED: Final[dict[str, Rule]] = {
     "open": _open(1),
     "openat": _open(2),
-    "creat": _precaution("call creat"),  # these two are rare, and can open a FIFO too
     "openat2": RECALL,
     "mmap": _narrowed(
         _RULES["mmap"], ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, ANYWHERE, mask=_MAP_SHARED_ANONYMOUS)
@@ -115,7 +114,7 @@ _CHANGED_IF_CHILDLESS: Final[dict[str, Rule]] = {
 }
 _SHARED_FILE: Final = ByArgument(2, {(_PROT_READ,): ANYWHERE}, _recall("map a file shared"))
 _CHANGED_FOR_COMPILERS: Final[dict[str, Rule]] = {
-    "open": AT_HOME,  # the file server finds a FIFO
+    "open": AT_HOME,
     "openat": AT_HOME,
     "clone3": ANYWHERE,  # its only use is posix_spawn(3)
     "pipe": ANYWHERE,  # GCC makes none between vfork and execve

@@ -20,6 +20,7 @@ from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, Stream, pending
+from migrated.mfs.client.fifo_opens import holds_fifo_open
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.order_gate import GATED, PlainGate
@@ -108,7 +109,7 @@ class ProxyConnection:
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
         self._gate = gate
-        parts = jail or JailParts()
+        self._parts = parts = jail or JailParts()
         self._copies, self._cached, self._roots, self._held = parts.copies, parts.cached, parts.roots, parts.held
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
@@ -118,6 +119,8 @@ class ProxyConnection:
         """The opcodes of the requests that home has yet to answer."""
         self._executing: dict[int, int] = {}
         """The calling thread of each of those that opens a program."""
+        self._checking: dict[int, bytes] = {}
+        """The header of each that is a GETATTR."""
         self._send_wants_read = self._recv_wants_write = False
         self._received_at = 0.0
         self._xattrs = XattrCache()
@@ -282,6 +285,8 @@ class ProxyConnection:
         (thread,) = _CALLER.unpack_from(request)
         if opcode == Opcode.OPEN and OPEN_IN.unpack(request, HEADER_BYTES).flags & FMODE_EXEC:
             self._executing[unique] = thread
+        elif opcode == Opcode.GETATTR:
+            self._checking[unique] = bytes(request[:HEADER_BYTES])
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
             self._roots.mark(request, thread, _CALLER.unpack_from(request)[0] if self._mode.numbers_jobs else 0)
@@ -489,7 +494,10 @@ class ProxyConnection:
         opcode, thread = self._pending.pop(unique), self._executing.pop(unique, 0)
         if opcode == Opcode.READ and self._cached is not None:
             message = self._cached.complete(unique, _REPLY.unpack_from(message)[1], message)
+        header = self._checking.pop(unique, None)
         if self._mode.takes_reply(unique, message, self._received_at):
+            return
+        if header is not None and holds_fifo_open(self._parts, header, message):
             return
         if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:
             self._held.hold(unique, thread, b"start the 32-bit program " + message[REPLY_HEADER_BYTES:])

@@ -51,6 +51,8 @@ def look_up_all(
             times = _LEASED
         else:
             times = uncached if is_uncached else cached
+        if node.kind == stat.S_IFIFO:
+            times = times[0], 0, times[2], 0
         if node.fd >= 0:
             is_crowded = table.crowded
         if node.kind == stat.S_IFDIR:

@@ -335,6 +335,8 @@ class ServerSession:
             entry = attr = self._timeout
         if self.attr_leases.record(node, st, slot, time.monotonic()):
             entry = attr = self.attr_leases.lease_s(node), 0
+        if node.kind == stat.S_IFIFO:  # see client/fifo_opens.py
+            attr = 0, 0
         # The kernel checks no ACL for a file's owner.
         is_checked = node.kind == DIRECTORY or st.st_uid != self.user
         self.track(node, with_lacking=is_checked)
@@ -409,7 +411,7 @@ class ServerSession:
 
     def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
-        if node is not None and node.is_inherited:
+        if stat.S_ISFIFO(st.st_mode) or (node is not None and node.is_inherited):
             return pack_attr_out(0, 0, *self.attributes(st))
         if node is not None and self.lacks_watch(node):
             self.attr_leases.record_unleased(node, st)

@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterator
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.inplace.displaced_watches import displaced_numbers
-from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_lines
 from migrated.linux.seccomp_notify import EPOLL_CTL, InterceptedCall
 from migrated.probe.fdinfo import EPOLL_CTL_ADD, epoll_targets
@@ -110,9 +109,9 @@ class GuestEpollWatches(GuestSide):
 
     def _relay_at(self, path: str) -> int | None:
         with contextlib.suppress(OSError):  # a bad argument, which the kernel reports
-            link, inode = os.readlink(path), stat_cached(path).st_ino
+            link = os.readlink(path)
             for relay in self.guest.relays:
-                if relay.inode == inode if relay.spec.is_fifo else relay.identity == link:
+                if relay.identity == link:
                     return relay.spec.relay
         return None
 

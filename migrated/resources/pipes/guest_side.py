@@ -1,41 +1,28 @@
-"""Pipes and FIFOs in the guest shim.
-
-The body inherits its end of a relayed pipe through CRIU.  A FIFO it opens by path, which leads to a pipe of this
-machine's kernel; the shim then opens the other end of that.
-"""
+"""Pipes in the guest shim.  The body inherits its end of a relayed pipe through CRIU."""
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection
 
-from migrated.linux.seccomp_notify import OPEN, OPENAT, InterceptedCall
-from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
-from migrated.relay.reopen import read_back
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
-from migrated.resources.pipes.fifo_guest import FifoSink, FifoSource, GuestFifos
-from migrated.resources.pipes.internal import filled_pipes, read_fifos, read_pipes
-from migrated.resources.pipes.messages import FifoReady, InternalPipes, PacketPipes
-from migrated.wire.messages import Captured, Message
+from migrated.resources.pipes.internal import filled_pipes, read_pipes
+from migrated.resources.pipes.messages import InternalPipes, PacketPipes
+from migrated.wire.messages import Captured
 from migrated.wire.relay_spec import RelaySpec
 
 
 class GuestPipes(GuestSide):
-    handles = (FifoReady,)
-    relayed = PIPES
-    syscalls = (OPEN, OPENAT)
+    relayed = ("pipe",)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._relays = guest.relays.by_number
-        self._fifos = GuestFifos(self._relays)
-        self.emulators.append(self._fifos)
         for spec in arrival.prepare.relays:
             if spec.kind == "pipe":
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
@@ -43,28 +30,12 @@ class GuestPipes(GuestSide):
     def at_barrier(self, arrival: Arrival) -> None:
         self.guest.outputs.serve(self.guest.cleanup)
         restore_packets(arrival.prepare.section(PacketPipes).packet_pipes, arrival.host_pids)
-        for spec in arrival.prepare.relays:
-            if spec.kind == "fifo":
-                self._relays[spec.relay] = _fifo_relay(spec, arrival.host_pids, self.guest.post_output)
-
-    def resume(self) -> None:
-        self._fifos.resume()
-
-    async def run(self) -> None:
-        await self._fifos.run(self.guest.jail, self.guest.link.post, self.guest.idle)
-
-    def handle(self, message: Message) -> None:
-        assert isinstance(message, FifoReady)
-        self._fifos.ready(message.relay, is_there=message.is_there)
-
-    def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        self._fifos.take(listener, call, self.guest.jail.pids())
-        return True
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
         yield
-        self._fifos.stop(departure.pids)
+        for relay in self.guest.relays:
+            relay.report_size(self.guest.link.post)
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
@@ -80,9 +51,9 @@ class GuestPipes(GuestSide):
 def _internal_pipes(departure: Departure, relayed: Collection[str]) -> InternalPipes:
     filled = {link for pid, files in departure.files.items() for link in filled_pipes(pid, files)}
     filled |= {file.link for file in departure.unheld if file.kind == "pipe"}  # the deputies may lack that end
-    pipes, fifos = read_pipes(departure.files, relayed), read_fifos(departure.files)
-    fits = departure.reserve(part for pipe in (*pipes, *fifos.values()) for part in pipe.parts)
-    return InternalPipes(pipes if fits else [], sorted(filled), fifos if fits else {})
+    pipes = read_pipes(departure.files, relayed)
+    fits = departure.reserve(part for pipe in pipes for part in pipe.parts)
+    return InternalPipes(pipes if fits else [], sorted(filled))
 
 
 def _pipe_relay(spec: RelaySpec, post: Post) -> GuestRelay:
@@ -94,23 +65,4 @@ def _pipe_relay(spec: RelaySpec, post: Post) -> GuestRelay:
     else:
         os.set_blocking(reader, False)
         relay.source = PacketSource(spec.relay, reader, post)
-    return relay
-
-
-def _fifo_relay(spec: RelaySpec, host_pids: Mapping[int, int], post: Post) -> GuestRelay:
-    """Open the other end of the restored body's FIFO, and return a relay for it.
-
-    If the body reads the FIFO, the data that CRIU restored into it is discarded, because home still has it.
-    """
-    pid, number = map(int, spec.key.split("/"))
-    access = os.O_WRONLY if spec.inward else os.O_RDONLY
-    ours = os.open(f"/proc/{host_pids[pid]}/fd/{number}", access | os.O_NONBLOCK | os.O_CLOEXEC)
-    relay = GuestRelay(spec, -1, "", os.fstat(ours).st_ino)
-    if spec.inward:
-        read_back(ours)
-        if spec.packets:
-            fcntl.fcntl(ours, fcntl.F_SETFL, os.O_NONBLOCK | os.O_DIRECT)
-        relay.sink = (PacketSink if spec.packets else FifoSink)(spec.relay, ours, post)
-    else:
-        relay.source = FifoSource(spec.relay, ours, post)
     return relay

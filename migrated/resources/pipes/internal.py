@@ -1,9 +1,7 @@
-"""Internal pipes and FIFOs, of which the tree holds both ends, in a restore in place.
+"""Internal pipes, of which the tree holds both ends, in a restore in place.
 
 The deputy still has the original pipe.  If the body's copy is empty, the original is reused after discarding its stale
-contents.  Other pipes are created anew by `RecreatedPipes`.  For FIFOs, see `fifo_return`.
-
-Any process may open a FIFO and write to it, so the data that moves with the tree is removed from it at departure.
+contents.  Other pipes are created anew by `RecreatedPipes`.
 """
 
 from __future__ import annotations
@@ -11,18 +9,15 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import sys
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.tree import Survey
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.reopen import resize
-from migrated.resources.pipes.fifo_images import copied_bytes
 from migrated.resources.pipes.messages import InternalPipe
 
 End = tuple[str, int]
@@ -33,7 +28,7 @@ _STATUS = os.O_NONBLOCK | os.O_DIRECT
 
 
 def filled_pipes(pid: int, files: Iterable[OpenFile]) -> set[str]:
-    """The links ("pipe:[7]", the path of a FIFO) of those pipes among the `files` of `pid` that hold bytes."""
+    """The links ("pipe:[7]") of those pipes among the `files` of `pid` that hold bytes."""
     filled: set[str] = set()
     for file in files:
         if file.kind == "pipe" and file.link not in filled:
@@ -62,25 +57,13 @@ def kept_pipes(
     return {link for link, key in known.items() if uses[key] == 1}
 
 
-def copied_fifos(found: Survey, images: Mapping[str, bytes]) -> list[tuple[int, int, int]]:
-    """(PID, descriptor, bytes in the images) for each internal FIFO that was dumped with data in it."""
-    inner = found.internal_pipes
-    fifos = {
-        entry.inode: (one.facts.pid, entry.fd)
-        for one in found.all_processes
-        for entry in one.descriptors
-        if entry.kind == "fifo" and entry.key in inner
-    }
-    return [(*place, count) for inode, place in fifos.items() if (count := copied_bytes(images, inode))]
-
-
-def discard_contents(pid: int, number: int, count: int = sys.maxsize) -> None:
-    """Empty the pipe behind a descriptor of `pid`, or take `count` bytes out of it.  Raises OSError."""
+def discard_contents(pid: int, number: int) -> None:
+    """Empty the pipe behind a descriptor of `pid`.  Raises OSError."""
     descriptor = os.open(f"/proc/{pid}/fd/{number}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         with contextlib.suppress(BlockingIOError):
-            while count and (part := os.read(descriptor, min(count, _CHUNK_BYTES))):
-                count -= len(part)
+            while os.read(descriptor, _CHUNK_BYTES):
+                pass
     finally:
         os.close(descriptor)
 
@@ -104,22 +87,11 @@ def _waiting_bytes(path: str) -> int:
 
 def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[InternalPipe]:
     """The state of a stopped tree's anonymous pipes, except the links in `others`.  `files`: by PID."""
-    return list(_read_each(files, lambda file: file.link.startswith(_PIPE) and file.link not in others).values())
-
-
-def read_fifos(files: Mapping[int, Iterable[OpenFile]]) -> dict[int, InternalPipe]:
-    """The same for its FIFOs, by inode.  Each gets a link like a pipe's, since removed ones may share a path."""
-    return _read_each(files, lambda file: file.kind == "pipe" and not file.link.startswith(_PIPE))
-
-
-def _read_each(
-    files: Mapping[int, Iterable[OpenFile]], is_wanted: Callable[[OpenFile], bool]
-) -> dict[int, InternalPipe]:
     ends: dict[int, list[tuple[int, OpenFile]]] = {}
     for pid, entries in files.items():
-        for file in filter(is_wanted, entries):
+        for file in (one for one in entries if one.link.startswith(_PIPE) and one.link not in others):
             ends.setdefault(file.inode, []).append((pid, file))
-    found = {}
+    found = []
     for inode, holders in ends.items():
         if any(file.flags & os.O_ASYNC for _, file in holders):
             continue  # the owner that gets its SIGIO would be lost
@@ -127,7 +99,7 @@ def _read_each(
         with contextlib.suppress(OSError):
             size_bytes, parts = packets_in(f"/proc/{pid}/fd/{file.fd}")
             has_packets = any(one.flags & os.O_DIRECT for _, one in holders)
-            found[inode] = InternalPipe(f"{_PIPE}{inode}]", size_bytes, has_packets, parts)
+            found.append(InternalPipe(f"{_PIPE}{inode}]", size_bytes, has_packets, parts))
     return found
 
 

@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import os
 import stat
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final
 
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_path_argument
 from migrated.linux.queues import unread_bytes
+from migrated.linux.seccomp_notify import OPEN, OPENAT, InterceptedCall, answer, answer_with_descriptor, still_waits
+from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
 from migrated.relay.read_on_demand import AnnouncedInput
+from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
-from migrated.resources.pipes.fifo_open_waiters import FifoOpening
 from migrated.resources.pipes.messages import JobserverFifo, JobserverOpened, JobserverPipe, Tokens, TokenWanted
 from migrated.wire.messages import BodyEnded, Message
 
@@ -30,28 +35,61 @@ class PlacedJobserver(GuestSide):
     """`uid`: the job's user."""
 
     handles = (Tokens,)
+    syscalls = (OPEN, OPENAT)
 
-    def __init__(self, guest: Guest, arrival: Arrival, uid: int) -> None:
+    def __init__(self, guest: Guest, arrival: Arrival, threads: CallThreads, uid: int) -> None:
         super().__init__(guest, arrival)
         self._path = os.fsdecode(arrival.prepare.section(JobserverFifo).jobserver_path)
         self._uid = uid
+        self._opens = ThreadedSyscalls(threads)
+        self.emulators.append(self._opens)
         self._pipe = -1
         self._inode = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    def is_opened_by(self, opening: FifoOpening) -> bool:
-        """Whether this opens the jobserver, and is permitted to."""
-        status = stat_cached(f"/proc/self/fd/{opening.fd}")
-        is_permitted = status.st_uid == self._uid and status.st_mode & _OWNER_ACCESS == _OWNER_ACCESS
-        return opening.path == self._path and self._inode in (0, opening.inode) and is_permitted
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if self._path:
+            self._opens.take(listener, call, partial(self._open, asyncio.get_running_loop()))
+        else:
+            answer(listener, call, None)
+        return True
 
-    def open(self, opening: FifoOpening) -> int:
-        """A new descriptor to give to the job in place of the FIFO.  Raises OSError."""
+    def _open(self, loop: asyncio.AbstractEventLoop, listener: int, call: InterceptedCall) -> None:
+        """In a thread, because the lookup may wait for home."""
+        directory, address, flags = call.words[:3] if call.number == OPENAT else (AT_FDCWD, *call.words[:2])
+        fd = None
+        with contextlib.suppress(OSError, ValueError, OverflowError):  # the call then fails, or causes a recall
+            path = os.fsdecode(read_path_argument(call.tid, address))
+            if inode := self._jobserver_at(call.tid, ctypes.c_int(directory & 0xFFFFFFFF).value, path):
+                fd = asyncio.run_coroutine_threadsafe(self._new_end(listener, call, inode, flags), loop).result()
+        if fd is None:
+            answer(listener, call, None)
+            return
+        try:
+            answer_with_descriptor(listener, call, fd, cloexec=bool(flags & os.O_CLOEXEC))
+        finally:
+            os.close(fd)
+
+    def _jobserver_at(self, tid: int, directory: int, path: str) -> int:
+        """The jobserver's inode number, if the path leads to it and the job may open it; else 0.  Raises OSError."""
+        fd = open_as_seen_by(tid, directory, path)
+        try:
+            status = stat_cached(link := f"/proc/self/fd/{fd}")
+            is_permitted = status.st_uid == self._uid and status.st_mode & _OWNER_ACCESS == _OWNER_ACCESS
+            is_it = stat.S_ISFIFO(status.st_mode) and os.readlink(link) == self._path
+            return status.st_ino if is_it and is_permitted else 0
+        finally:
+            os.close(fd)
+
+    async def _new_end(self, listener: int, call: InterceptedCall, inode: int, flags: int) -> int | None:
+        """The descriptor for the job in place of the FIFO; None if the job has ended, or the FIFO is a later one."""
+        if not still_waits(listener, call) or self.guest.link.is_closed or self._inode not in (0, inode):
+            return None
         if not self._inode:
             self._make_pipe()
-            self._inode = opening.inode
-            self.guest.link.post(JobserverOpened(opening.inode))
-        return os.open(f"/proc/self/fd/{self._pipe}", opening.flags | os.O_CLOEXEC)
+            self._inode = inode
+            self.guest.link.post(JobserverOpened(inode))
+        return os.open(f"/proc/self/fd/{self._pipe}", flags & (os.O_ACCMODE | os.O_NONBLOCK) | os.O_CLOEXEC)
 
     def _make_pipe(self) -> None:
         reader, writer = os.pipe()

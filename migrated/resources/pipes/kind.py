@@ -1,17 +1,16 @@
-"""The resource kind for pipes and FIFOs.
+"""The resource kind for pipes.
 
-A FIFO of which the tree holds both ends moves with it.  Writes from home still reach it, unless a process at home also
-has it open for reading.
+No FIFO moves, since any process may open it at any time.  A tree with one stays unless that is dormant, and a job is
+recalled before it opens one (mfs/client/fifo_opens.py).  The jobserver of a placed job is the exception.
 """
 
 from __future__ import annotations
 
 import os
 
-from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
-from migrated.probe.other_holders import held_elsewhere, is_held_elsewhere, is_read_elsewhere
+from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.tree import Survey, internal_pipes
 from migrated.resources.interface.check import Check, Tables
 from migrated.resources.interface.resource import Resource
@@ -38,20 +37,12 @@ class PipesCheck(Check):
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         if entry.kind in ("pipe", "fifo") and entry.flags & os.O_PATH:  # CRIU takes it for a reading end, and fails
             return [Why.PIPE_BY_PATH(fd=entry.fd)]
-        return None
+        return [Why.FIFO(path=entry.target)] if entry.kind == "fifo" else None
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]
         internal = internal_pipes(everything)
-        reasons = [Why.BOTH_PIPE_ENDS()] if internal & self._shared else []
-        fifos = [entry for entry in everything if entry.kind == "fifo" and entry.key in internal]
-        # A reader with an O_RDWR description never sees end of file, so other writers do not matter to it.
-        tolerate_writers = all(entry.access != os.O_RDONLY and not entry.flags & os.O_DIRECT for entry in fifos)
-        have_names = not any(entry.target.endswith(DELETED) for entry in fifos)
-        is_shared = is_read_elsewhere if tolerate_writers and have_names else is_held_elsewhere
-        if fifos and is_shared(self.pids, {one.target for one in fifos}, {(one.device, one.inode) for one in fifos}):
-            reasons.append(Why.SHARED_FIFO(path=", ".join(sorted({one.target for one in fifos}))))
-        return reasons
+        return [Why.BOTH_PIPE_ENDS()] if internal & self._shared else []
 
 
 PIPES = Resource("pipes", PipesCheck, HomePipes, GuestPipes, placer=[PlacerJobserver, PlacerPipes], placed=set_up_pipes)

@@ -1,52 +1,11 @@
-"""The messages and sections of pipes and FIFOs."""
+"""The messages and sections of pipes, and of a jobserver."""
 
 from __future__ import annotations
 
 import msgspec
 
 from migrated.relay.packet_pipes import PacketPipe
-from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare, Section
-
-
-class FifoWanted(Message, tag="FifoWanted"):
-    """From the host: the body waits for the other end of this FIFO, or has it open for reading and may wait.
-
-    Repeated for as long as that holds.  `flags`: os.O_RDONLY, os.O_WRONLY, or os.O_RDWR if the tree has both ends;
-    possibly with os.O_NONBLOCK.
-    """
-
-    relay: int
-    path: str
-    inode: int
-    flags: int
-
-
-class FifoFound(Message, tag="FifoFound"):
-    """From the host: the body, frozen for a move, has this FIFO end without a relay.  Void if the move fails."""
-
-    end: FifoWanted
-
-
-class FifoReady(Message, tag="FifoReady"):
-    """From home: the other end of the FIFO is open.  Only a non-blocking writer gets `is_there` False."""
-
-    is_observable = True
-    delivery = Delivery.URGENT
-    relay: int
-    is_there: bool = True
-
-
-class FifoOpened(Message, tag="FifoTaken"):
-    """From the host: the body has opened the FIFO, and the relay starts."""
-
-    is_observable = True
-    relay: int
-
-
-class FifoWaitEnded(Message, tag="FifoLeft"):
-    """From the host: the body no longer waits at the FIFO."""
-
-    relay: int
+from migrated.wire.messages import Captured, Dumped, Message, Prepare, Section
 
 
 class InternalPipe(msgspec.Struct):
@@ -66,15 +25,11 @@ class PacketPipes(Section):
 
 
 class InternalPipes(Section):
-    """The internal pipes of a returning tree, and the links of all pipes and FIFOs that hold data.
-
-    `fifos`: by inode, the FIFOs that it has open.  Input from home is not among their contents.
-    """
+    """The internal pipes of a returning tree, and the links of all pipes that hold data."""
 
     carriers = (Captured,)
     own_pipes: list[InternalPipe] = []
     filled_pipes: list[str] = []
-    fifos: dict[int, InternalPipe] = {}
 
 
 class JobserverFifo(Section):

@@ -1,4 +1,4 @@
-"""The pipes and FIFOs that a placed job inherits.  All stay at home and are relayed.
+"""The pipes that a placed job inherits.  All stay at home and are relayed.
 
 The search for other readers is slow, so it is skipped for the input pipes of a build: an empty one without a writer,
 which make gives to all jobs but one, and a jobserver, which always has other readers.
@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
-from migrated.probe.tree import PIPES, internal_pipes
+from migrated.probe.tree import internal_pipes
 from migrated.relay.ends import hung_up
 from migrated.relay.messages import Data
 from migrated.resources.interface.home_side import Move
@@ -31,10 +31,10 @@ class PlacerPipes(PlacerSide, HomePipes):
         pid, internal = self.home.pid, internal_pipes(descriptors)
         if internal:
             descriptors = with_split_pipes({pid: descriptors}, internal)[pid]
-        for entry in (one for one in descriptors if one.kind in PIPES):
+        for entry in (one for one in descriptors if one.kind == "pipe"):
             if entry.flags & os.O_DIRECT:
                 raise refusal_of(entry, "a pipe in packet mode")
-            if entry.has_tokens and entry.kind == "pipe":
+            if entry.has_tokens:
                 continue
             is_queue = entry.is_parted and self.placement.is_worker
             if (entry.is_parted or entry.key in internal) and not is_queue:
@@ -46,13 +46,13 @@ class PlacerPipes(PlacerSide, HomePipes):
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
         relays = self.home.relays
-        for relay in relays.of(*PIPES):
+        for relay in relays.of("pipe"):
             entry = relay.descriptor
             if not relay.inward or (relay.has_no_writer and not unread_bytes(relay.fd)):
                 continue
             others = relays.other_ends.get(entry.key, [])
             relay.inspect_pipe([(self.home.tree.facts.ppid, os.O_RDONLY)] if entry.has_tokens else others)
-            has_readers = relay.is_fifo or any(flags & os.O_ACCMODE != os.O_WRONLY for _, flags in others)
+            has_readers = any(flags & os.O_ACCMODE != os.O_WRONLY for _, flags in others)
             if has_readers and not relay.is_shared:
                 raise refusal_of(entry, "a pipe that others may read too, and it does not block")
         self._consumed = ConsumedInput(relays)
@@ -60,9 +60,7 @@ class PlacerPipes(PlacerSide, HomePipes):
         self._release()
 
     def describe(self, prepare: Prepare, move: Move) -> None:
-        for spec in prepare.relays:
-            if spec.is_fifo:  # the jobs of a jail would share the host's pipe behind its name
-                spec.kind = "pipe"
+        """It has no pipe in packet mode, and is not dumped."""
 
     def can_take_back(self, message: Message) -> bool:
         return isinstance(message, Data) and self._consumed.returns_tokens(message)
@@ -80,6 +78,6 @@ class PlacerPipes(PlacerSide, HomePipes):
 def _is_at_end(pid: int, entry: Descriptor) -> bool:
     fd = copy_descriptor(pid, entry.fd)
     try:
-        return entry.kind == "pipe" and hung_up(fd) and not unread_bytes(fd)
+        return hung_up(fd) and not unread_bytes(fd)
     finally:
         os.close(fd)

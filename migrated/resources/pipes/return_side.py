@@ -1,25 +1,20 @@
-"""Pipes and FIFOs in a restore in place: reuses the deputy's or creates new ones, and requeues unread input."""
+"""Pipes in a restore in place: reuses the deputy's or creates new ones, and requeues unread input."""
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Collection, Sequence
 
 from migrated.inplace.restore_tree import TreeRestore
-from migrated.probe.tree import PIPES, internal_pipes
+from migrated.probe.tree import internal_pipes
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import HomeRelay
-from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
-from migrated.resources.pipes.fifo_return import FifoEnds
 from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.resources.pipes.unread_input import Feed
-
-_log = logging.getLogger(__name__)
 
 
 class ReturningPipes(ReturnSide):
@@ -34,22 +29,19 @@ class ReturningPipes(ReturnSide):
         self._internal = back.captured.section(InternalPipes)
         self._kept: set[str] = set()
         self._recreated: RecreatedPipes | None = None
-        self._fifos = FifoEnds(home, back)
         self.feeds: list[Feed] = []
         self._fed: list[tuple[HomeRelay, bytes]] = []
         self._put_back: list[tuple[HomeRelay, bytes]] = []
-        self._ends: dict[tuple[str, int], int] = {}
-        """By link and access mode: the new pipe of each feed whose old one is shared, or was opened away."""
-        for relay in home.relays.of(*PIPES):
+        self._ends: dict[str, int] = {}
+        """By link: the new pipe of each feed whose old one is shared."""
+        for relay in home.relays.of("pipe"):
             if unread := back.captured.unread.get(relay.number, b"") + relay.front:
                 (self._fed if self._needs_feed(relay) else self._put_back).append((relay, unread))
 
     def _needs_feed(self, relay: HomeRelay) -> bool:
-        return _is_exclusive(relay) or (bool(self._modes(relay)) and relay.may_have_waiting_writer)
-
-    def _modes(self, relay: HomeRelay) -> set[int]:
         link = self.back.captured.links.get(relay.number)
-        return {file.flags & os.O_ACCMODE for state in self.back.states for file in state.files if file.link == link}
+        is_open = any(file.link == link for state in self.back.states for file in state.files)
+        return _is_exclusive(relay) or (is_open and relay.may_have_waiting_writer)
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         self._prepare({process.state.pid: process.present for process in tree})
@@ -57,12 +49,9 @@ class ReturningPipes(ReturnSide):
             self._match_kept(process)
         for relay, unread in self._fed:
             if not _is_exclusive(relay):
-                link, modes = self.back.captured.links[relay.number], self._modes(relay)
-                self._ends[link, os.O_RDONLY] = reader = self._feed(relay, unread, is_endless=os.O_RDWR in modes)
-                if os.O_RDWR in modes:  # what it writes there stays in the tree, as on the host
-                    self._ends[link, os.O_RDWR] = reopen_nonblocking(reader, os.O_RDWR)
+                self._ends[self.back.captured.links[relay.number]] = self._feed(relay, unread)
         for process, file in ((one, file) for one in tree for file in one.files):
-            if (end := self._ends.get((file.link, file.flags & os.O_ACCMODE))) is not None:
+            if (end := self._ends.get(file.link)) is not None:
                 process.injected[file.fd] = end
 
     def _prepare(self, present: Tables) -> None:
@@ -83,19 +72,13 @@ class ReturningPipes(ReturnSide):
         for file in process.state.files:
             if file.link in self._kept and file.link not in process.kept:
                 process.kept[file.link] = file.fd
-                if file.link.startswith("pipe:"):
-                    discard_contents(process.state.pid, file.fd)
+                discard_contents(process.state.pid, file.fd)
                 if file.link in sizes:
                     resize_at(process.state.pid, file.fd, sizes[file.link])
-        for file in process.files:  # the deputy has this FIFO, but for another kind of access
-            is_other_end = file.link in process.kept and self._fifos.is_other_end(file)
-            if is_other_end and (end := self._fifos.end_of(file)) is not None:
-                process.injected[file.fd] = end
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
-        end = self._ends.get((file.link, file.flags & os.O_ACCMODE)) or self._recreated.end_of(file)
-        return self._fifos.end_of(file) if end is None and file.kind == "pipe" else end
+        return self._ends.get(file.link) or self._recreated.end_of(file)
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         """Unread input goes into a new pipe, which the shim feeds from the old one."""
@@ -107,20 +90,16 @@ class ReturningPipes(ReturnSide):
                 finally:
                     os.close(reader)
 
-    def _feed(self, relay: HomeRelay, unread: bytes, *, is_endless: bool = False) -> int:
+    def _feed(self, relay: HomeRelay, unread: bytes) -> int:
         """Returns the read end of the new pipe, which the caller owns."""
         self.back.needs_shim = True
-        self.feeds.append(feed := Feed(relay, unread, is_endless=is_endless))
+        self.feeds.append(feed := Feed(relay, unread))
         return feed.reader
 
     def let_go(self) -> None:
         """Only now is it certain that the body will not read its copy of the data."""
         for relay, unread in self._put_back:
             relay.take_back(unread)
-        try:
-            self._fifos.refill()
-        except OSError as error:  # it is full and cannot grow
-            _log.error("relay.input_lost", extra={"pipe": "a FIFO", "why": error.strerror})
         self._close_ends()
 
     def close(self) -> None:
@@ -131,9 +110,8 @@ class ReturningPipes(ReturnSide):
     def _close_ends(self) -> None:
         while self._ends:
             os.close(self._ends.popitem()[1])
-        for made in (self._recreated, self._fifos):
-            if made is not None:
-                made.close()
+        if self._recreated is not None:
+            self._recreated.close()
 
 
 def _is_exclusive(relay: HomeRelay) -> bool:

@@ -4,8 +4,7 @@ Such a pipe stays at home and is split (`is_parted`): on the host each end is a 
 
 The body might poll such a pipe without ever blocking.  So it is brought home when data has lain unread for three
 seconds, or for a minute if the data predates the move or a reader left it.  A process is refused if the pipe is in
-packet mode or has a non-blocking read end, except for a jobserver.  It is also refused if the pipe is a FIFO, unless it
-has opened that with O_RDWR and the others only write.
+packet mode or has a non-blocking read end, except for a jobserver.
 """
 
 from __future__ import annotations

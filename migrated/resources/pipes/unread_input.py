@@ -11,7 +11,7 @@ import asyncio
 import os
 
 from migrated.linux.queues import unread_bytes
-from migrated.relay.ends import Sink, Source, hung_up, reading_end
+from migrated.relay.ends import Sink, Source, hung_up
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.messages import Broken, Data, EndOfInput, InputAvailable, InputWanted, Taken
@@ -22,18 +22,16 @@ from migrated.wire.messages import Message
 
 
 class Feed:
-    """Copies the pipe or FIFO of `relay` into a new pipe that starts with `front`.  Raises OSError.
+    """Copies the pipe of `relay` into a new pipe that starts with `front`.  Raises OSError.
 
     The caller owns `reader`, the new pipe's read end.  Nothing is read from the old pipe before `run`.
-    `is_endless`: the process has the FIFO open for writing too, so the last other writer does not end the input.
     """
 
-    def __init__(self, relay: HomeRelay, front: bytes, *, is_endless: bool = False) -> None:
-        self._writers = [reopen_nonblocking(relay.fd, os.O_WRONLY)] if is_endless else []
+    def __init__(self, relay: HomeRelay, front: bytes) -> None:
         self._is_over = asyncio.Event()
         source, sink = (PacketSource, PacketSink) if relay.packets else (Source, Sink)
         source = SharedSource if relay.has_other_readers else source
-        self._source = source(relay.number, reading_end(relay.fd), self._take, paused=True)
+        self._source = source(relay.number, reopen_nonblocking(relay.fd, os.O_RDONLY), self._take, paused=True)
         self.reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK | (os.O_DIRECT if relay.packets else 0))
         self._sink = sink(relay.number, writer, self._take)
         self._holders = Holders(self.reader, is_on_demand=relay.has_other_readers)
@@ -61,8 +59,6 @@ class Feed:
         """Drop our ends.  Idempotent."""
         if self._asking is not None:
             self._asking.cancel()
-        while self._writers:
-            os.close(self._writers.pop())
         self._source.close()
         self._sink.close()
 

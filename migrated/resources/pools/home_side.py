@@ -22,9 +22,9 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import PIPES
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.seize import release_all, seize_tree
-from migrated.relay.ends import reading_end
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.messages import Data
+from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
@@ -128,7 +128,9 @@ class HomeSemaphores(HomeSide):
         for relay in self._guarded():
             if relay.source is not None:
                 relay.source.close()
-            relay.source = GuardedSource(relay.number, reading_end(relay.fd), session.link.post, paused=True)
+            relay.source = GuardedSource(
+                relay.number, reopen_nonblocking(relay.fd, os.O_RDONLY), session.link.post, paused=True
+            )
         yield
 
     def handle(self, message: Message, session: Session) -> None:

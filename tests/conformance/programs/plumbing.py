@@ -45,14 +45,6 @@ def whole_writes() -> None:
     records_are_whole(*os.pipe())
 
 
-@row("the same for a FIFO", "forks")
-def whole_writes_fifo() -> None:
-    os.mkfifo("fifo")
-    reader = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK)
-    os.set_blocking(reader, True)
-    records_are_whole(reader, os.open("fifo", os.O_WRONLY))
-
-
 @row("what it has waited for and not read is left to other readers when it ends", "forks")
 def left_over() -> None:
     reader, writer = os.pipe()
@@ -127,15 +119,6 @@ def looks_under_a_wrapper() -> None:
     reader, writer = os.pipe()
     os.write(writer, bytes(range(100)))
     os.close(writer)
-    looks_for_input(reader)
-
-
-@row("and with a FIFO", "forks")
-def looks_at_a_fifo() -> None:
-    os.mkfifo("fifo")
-    reader = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK)
-    os.set_blocking(reader, True)
-    Path("fifo").write_bytes(bytes(range(100)))
     looks_for_input(reader)
 
 

@@ -1,13 +1,12 @@
-"""FIFOs, and pipes and event descriptors of which the process has both ends."""
+"""Pipes and event descriptors of which the process has both ends."""
 
 import fcntl
 import os
 import select
 import signal
 import socket
-from pathlib import Path
 
-from steps import calm, equal, eventually, main, row, say, step, turns, with_peer
+from steps import calm, equal, main, row, step, turns, with_peer
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
 
@@ -87,140 +86,6 @@ def made_away() -> None:
             os.write(writer, b"kept")
         kept.append(os.pipe())
         os.write(kept[-1][1], b"kept")
-
-
-@row("FIFO: another process at home at the other end", "forks")
-def fifo() -> None:
-    os.mkfifo("fifo"), os.mkfifo("answer")
-
-    def mover() -> None:
-        out, back = os.open("fifo", os.O_WRONLY), os.open("answer", os.O_RDONLY)
-        inode = os.stat("fifo").st_ino
-        for turn in turns():
-            os.write(out, b"%d" % turn)
-            equal(os.read(back, 10), b"%d" % turn)
-            equal(os.fstat(out).st_ino, inode, "its inode")
-            equal(os.readlink(f"/proc/self/fd/{out}"), os.path.abspath("fifo"), "its name")
-
-    def peer() -> None:
-        source, back = os.open("fifo", os.O_RDONLY), os.open("answer", os.O_WRONLY)
-        while data := os.read(source, 100):
-            os.write(back, data)
-
-    with_peer(mover, peer)
-
-
-def rest_of(fd: int) -> bytes:
-    got = b""
-    while select.select([fd], [], [], 10)[0]:
-        if not (part := os.read(fd, 2)):
-            os.close(fd)
-            return got
-        got += part
-    raise AssertionError(f"no end after {got!r}")
-
-
-@row("the end of a FIFO whose writer has gone before a move, or right after it was opened away")
-def fifo_end() -> None:
-    def written(name: str) -> int:
-        os.mkfifo(name)
-        calm(f"(echo words > {name}) > /dev/null 2>&1 &")
-        fd = os.open(name, os.O_RDONLY)
-        equal(os.read(fd, 2), b"wo")
-        return fd
-
-    before, emptied = written("before"), written("emptied")
-    equal(os.read(emptied, 4), b"rds\n")
-    for turn in turns():
-        equal(rest_of(before), b"rds\n")
-        equal(rest_of(written(f"at-once-{turn}")), b"rds\n")
-        before = written(f"before-{turn}")
-    equal(rest_of(emptied), b"")
-
-
-@row("a FIFO between a process and its child, which move together")
-def fifo_inside() -> None:
-    os.mkfifo("inside"), os.mkfifo("back")
-    child = os.fork()
-    if child == 0:
-        with open("inside", "rb", buffering=0) as source, open("back", "wb", buffering=0) as back:
-            while data := source.read(100):
-                back.write(data)
-        os._exit(5)
-    with open("inside", "wb", buffering=0) as out, open("back", "rb", buffering=0) as answer:
-        os.unlink("back")
-        for turn in turns():
-            out.write(b"%d" % turn)
-            equal(answer.read(10), b"%d" % turn)
-    equal(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 5)
-
-
-@row("a FIFO of its own, open for both, with data in it")
-def fifo_own() -> None:
-    os.mkfifo("own")
-    both = os.open("own", os.O_RDWR)
-    while calm():
-        os.write(both, b"in the FIFO")
-        step()
-        equal(os.read(both, 100), b"in the FIFO")
-
-
-@row("FIFO opened while away", "forks")
-def fifo_away() -> None:
-    os.mkfifo("fifo")
-    gate_out, gate_in = os.pipe()
-    heard_out, heard_in = os.pipe()
-
-    def mover() -> None:
-        os.close(gate_out), os.close(heard_in)
-        for _turn in turns():
-            os.write(gate_in, b"x")
-            fd = os.open("fifo", os.O_WRONLY)
-            os.write(fd, b"hello")
-            os.close(fd)
-            equal(os.read(heard_out, 1), b"x", "a reader who has closed the FIFO")
-
-    def peer() -> None:
-        os.close(gate_in), os.close(heard_out)
-        while os.read(gate_out, 1):
-            with open("fifo", "rb") as file:
-                if (data := file.read()) != b"hello":
-                    say(f"fail home read {data!r}")
-            os.write(heard_in, b"x")
-
-    with_peer(mover, peer)
-
-
-@row("a FIFO that is opened without blocking while away hears one writer at home after the other")
-def fifo_without_blocking() -> None:
-    os.mkfifo("fifo")
-    for _ in turns():
-        for writer in range(3):
-            fd = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK)
-            calm(f"(echo {writer} > fifo) > /dev/null 2>&1 &")
-            equal(rest_of(fd), b"%d\n" % writer)
-
-
-@row("a FIFO that is opened again and again, as `while true; do cat fifo; done` does, ends each time")
-def fifo_again() -> None:
-    os.mkfifo("fifo")
-    for _ in turns():
-        for writer in range(3):
-            calm(f"(echo {writer} > fifo) > /dev/null 2>&1 &")
-            equal(rest_of(os.open("fifo", os.O_RDONLY)), b"%d\n" % writer)
-
-
-@row("FIFOs opened at every place, and written to at the next")
-def fifos_kept() -> None:
-    kept: list[tuple[Path, int]] = []
-    for turn in turns():
-        for copy, fd in kept:
-            os.write(fd, b"%d" % turn)
-            eventually(lambda copy=copy, turn=turn: copy.read_text().endswith(str(turn)), "what was written")
-        os.mkfifo(f"fifo-{turn}")
-        (copy := Path(f"copy-{turn}")).touch()
-        calm(f"(cat fifo-{turn} > {copy}) > /dev/null 2>&1 &")
-        kept.append((copy, os.open(f"fifo-{turn}", os.O_WRONLY)))
 
 
 @row("an eventfd and its count")

@@ -54,7 +54,6 @@ SLOW_ROWS = [
     ("order/told_of_names", "away"),
     ("paths/linked_namesakes", "away"),
     ("plumbing/jobserver", "away"),
-    ("queues/fifo_end", "away"),
     ("rivals/lock_closed", "away"),
     ("screens/vi", "away, home"),
     ("semaphores/counts", "away, home"),
@@ -72,14 +71,12 @@ IN_PLACE = [
     ("trees/executed_state", "away, home"),
     ("paths/tmpfile_linked", "away, on, home"),
     ("files/flags_changed", "away, home"),
-    ("fifos/server", "away, home"),
     ("rights/memory_wishes", "away, home"),
     ("limits/guard_regions", "away, home"),
     ("vdso/differs", "away, on, home"),
 ]
 SLOW_IN_PLACE = [
     ("paths/odd_names", "away, home"),
-    ("queues/fifos_kept", "away, home"),
     ("rights/mapped_how", "away, home"),
     ("namesakes/rotated", "away, on, home"),
     ("paths/deleted_opened_twice", "away, home"),

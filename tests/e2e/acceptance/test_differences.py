@@ -179,11 +179,6 @@ CASES = {
         python("fcntl.fcntl(copy(PID, 0), fcntl.F_GETPIPE_SZ) == 1 << 19"),
     ],
     "other-readers": ["parent share((ends := os.pipe())[0]), os.write(ends[1], b'data')", "0", f"{UNREAD} == 4"],
-    "fifo-without-reader": [
-        "parent os.mkfifo(path), os.open(path, os.O_NONBLOCK)",
-        "0",
-        "libc.open(path.encode(), os.O_WRONLY | os.O_NONBLOCK | os.O_CREAT, 0) > 0",
-    ],
     "jobserver-token": [
         "parent os.mkfifo(path), os.write(os.open(path, os.O_RDWR), b'+'), "
         "os.putenv('MAKEFLAGS', '-j2 --jobserver-auth=fifo:' + path)",
@@ -459,14 +454,6 @@ def divided_line(trial):
         return set(trial.path.read_bytes().split()) == {b"a" * 3000}
 
     return trial.always(are_whole)
-
-
-@case("last-write", "os.mkfifo(path)")
-def last_write(trial):
-    with open(os.open(trial.path, os.O_RDONLY | os.O_NONBLOCK)):
-        trial.step("(fd := os.open(path, os.O_WRONLY))")
-        trial.move()
-    return trial.step("os.write(fd, b'a')") == "EPIPE"
 
 
 @case("empty-packet")

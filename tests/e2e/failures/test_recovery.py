@@ -632,27 +632,6 @@ def _pool_with_workers_away(
         yield pool, workers
 
 
-def test_an_attempt_at_a_point_does_not_show_in_a_fifo(lab: FaultLab) -> None:
-    script = """
-import os, select
-os.mkfifo('/tmp/unwritten')
-print(flush=True); input()
-fifo = os.open('/tmp/unwritten', os.O_RDONLY | os.O_NONBLOCK)
-print(flush=True)
-print(select.select([0, fifo], [], [])[0])
-"""
-    home = lab.home
-    with home.popen([PYTHON, "-c", script], stdin=PIPE, stdout=PIPE) as process:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        process.stdout.read(1)
-        ask(home, "migrate", pid=process.pid, to=2)
-        process.stdin.write(b"\n")
-        process.stdout.read(1)
-        home.wait_for(lambda: "cannot hold its FIFO" in (outlook(home, process.pid)["why_lost"] or ""), "an attempt")
-        assert process.communicate(b"\n")[0] == b"[0]\n"
-
-
 def test_a_full_disk_means_no_point_and_no_harm(lab: FaultLab) -> None:
     state = "/var/lib/openmosix"
     lab.home.run(["sh", "-ec", f"mount -t tmpfs -o size=1m full {state}"])

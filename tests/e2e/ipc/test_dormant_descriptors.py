@@ -118,13 +118,13 @@ def test_a_worker_reads_such_a_pipe_at_home(home: Node) -> None:
         assert job.ask("os.read(results, 9)") == "b'two'"
 
 
-def test_a_polled_fifo_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
+def test_a_fifo_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
     with family(home, "pipe", INPUTS["polled FIFO"]) as job:
         job.ask("os.dup2(source, 50); os.close(source); os.close(sink)")
-        assert "descriptor 50 is a non-blocking or packet-mode pipe that others read too" in job.move("2")
+        assert "has the FIFO /tmp/requests-" in job.move("2")
 
 
-def test_such_a_pipe_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
+def test_a_polled_pipe_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
     """The parent only waits now, but may read when the worker has ended."""
     with family(home, "pipe", RESULTS_PIPE) as job:
         job.ask("os.dup2(results, 50); os.close(results)")

@@ -1,4 +1,4 @@
-"""FIFOs between a process away and others at home."""
+"""FIFOs, and pipes that others read, are used only at home."""
 
 from __future__ import annotations
 
@@ -7,67 +7,41 @@ import os
 import pytest
 
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, migrate, read_line
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
-def test_a_fifo_connects_to_home_from_every_node(home: Node) -> None:
-    script = f"mkfifo /tmp/asked /tmp/said; exec {PYTHON} /tmp/answers.py </tmp/asked >/tmp/said"
-    asked_path, said_path = home.path_of("/tmp/asked"), home.path_of("/tmp/said")
-    with home.popen(["bash", "-c", script], user="om", directory="/tmp") as process:
-        home.wait_for(said_path.exists, "the FIFOs")
-        with asked_path.open("wb", buffering=0) as asked, said_path.open("rb") as said:
-
-            def tell(word: str) -> str:
-                asked.write(word.encode() + b"\n")
-                return said.readline().decode().rstrip("\n")
-
-            assert said.readline() == b"ready\n"
-            migrate(home, process, 2, "om")
-            assert tell("check") == "ok"
-            assert tell("child") == "started"
-            migrate(home, process, "home", "om")
-            assert tell("child-says hello") == "hello"
-            migrate(home, process, 3, "om")
-            assert tell("child-says again") == "again"
-            assert tell("child-ends") == "4"
-            migrate(home, process, "home", "om")
-            assert tell("check") == "ok"
-            asked.close()
-            assert said.read() == b""
-            assert process.wait() == 3
+def where(home: Node, pid: int | str) -> int:
+    return int(home.path_of(f"/run/openmosix/hpc/pid/{pid}/where").read_text())
 
 
-@pytest.mark.slow
-def test_a_script_with_a_fifo_of_its_own_loses_nothing(home: Node) -> None:
-    writer = "for n in $(seq 300); do echo $n; sleep 0.01; done >/tmp/between"
-    script = f"mkfifo /tmp/between; ({writer}) & awk '{{sum += $1}} END {{print sum}}' </tmp/between; wait"
-    with home.popen(["bash", "-c", script], user="om", directory="/tmp", stdout="pipe") as shell:
-        home.wait_for(home.path_of("/tmp/between").exists, "the FIFO")
-        for node in (2, "home", 3, "home"):
-            migrate(home, shell, node, "om")
-        assert read_line(shell) == "45150"
-        assert shell.wait() == 0
+@pytest.mark.parametrize("flags", ["os.O_RDWR", slow("os.O_WRONLY | os.O_NONBLOCK | os.O_CREAT")])
+def test_a_job_comes_home_to_open_a_fifo_but_not_to_look_at_it(home: Node, flags: str) -> None:
+    path = home.run(["sh", "-c", "cd $(mktemp -d); mkfifo reports; echo $PWD/reports"], user="om").stdout.strip()
+    reports = os.open(home.path_of(path), os.O_RDWR | os.O_NONBLOCK)
+    with open(reports, "rb", buffering=0) as fifo, start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        migrate(home, job, 2)
+        assert ask(job, f"os.listdir(os.path.dirname({path!r})), os.stat({path!r}).st_size") == "(['reports'], 0)"
+        assert where(home, job.pid) == 2
+        assert ask(job, f"os.write(os.open({path!r}, {flags}), b'done')") == "4"
+        assert fifo.read(9) == b"done"
+        assert f"has the FIFO {path} open" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
 
 
-def test_fifos_opened_while_away_connect_to_home_each_time(home: Node) -> None:
-    loop = "while read word </tmp/questions; do echo got $word >/tmp/replies; done"
-    script = f"mkfifo /tmp/questions /tmp/replies; read go; {loop}"
-    questions, replies = home.path_of("/tmp/questions"), home.path_of("/tmp/replies")
-    with home.popen(["bash", "-c", script], user="om", directory="/tmp", stdin="pipe") as shell:
-        home.wait_for(replies.exists, "the FIFOs")
-        migrate(home, shell, 2, "om")
-        assert shell.stdin is not None
-        shell.stdin.write(b"go\n")
-        for turn in range(12):
-            questions.write_text(f"{turn}\n")
-            assert replies.read_text() == f"got {turn}\n"
-        # One reader for all replies: the shell could otherwise write to one that is just closing.
-        with questions.open("w", buffering=1) as several, open(os.open(replies, os.O_RDWR)) as answers:
-            several.write("one\ntwo\nthree\n")  # the data stays in the FIFO between readers
-            assert [answers.readline() for _ in range(3)] == ["got one\n", "got two\n", "got three\n"]
-        migrate(home, shell, "home", "om")
-        questions.write_text("home\n")
-        assert replies.read_text() == "got home\n"
-        shell.kill()
+def test_a_script_that_was_moved_talks_through_its_new_fifo(home: Node) -> None:
+    script = "cd $(mktemp -d); echo ready; read go; mkfifo between; seq 300 > between & wc -l < between"
+    with start(home, "sh", "-c", script, user="om") as shell:
+        migrate(home, shell, 2)
+        assert ask(shell, "go") == "300"
+
+
+def test_a_worker_that_polls_a_common_pipe_takes_only_what_it_reads(home: Node) -> None:
+    works = "select.select([reader], [], []), os.write(tell, os.read(reader, 3)), time.sleep(60)"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as parent:
+        ask(parent, "import select, time; reader, writer = os.pipe(); told, tell = os.pipe(); 0")
+        home.run(["migrate", worker := ask(parent, f"os.fork() or ({works})"), "2"])
+        assert ask(parent, "os.write(writer, b'onetwo'), os.read(told, 3)") == "(6, b'one')"
+        assert ask(parent, "os.set_blocking(reader, False), os.read(reader, 3)") == "(None, b'two')"
+        home.run(["kill", worker])

@@ -126,7 +126,6 @@ def test_a_job_moves_the_offset_of_an_inherited_file(home: Node) -> None:
 def test_pipes_carry_input_and_output_and_leave_unread_input_to_others(home: Node) -> None:
     assert shell(home, f'seq 200000 | away "cat; {WHERE}" | tail -2') == "200000\naway\n"
     assert shell(home, f'seq 3 | {{ away "read a; {WHERE}"; cat; }}') == "away\n2\n3\n"
-    assert shell(home, f'mkfifo f; cat f & away "{WHERE}" > f; wait') == "away\n"
 
 
 def test_a_placed_make_takes_tokens_from_a_jobserver_at_home(home: Node) -> None:
@@ -226,8 +225,8 @@ PLACED_CALLS = {
     "a, b = socket.socketpair(); a.sendmsg([b'x']); assert b.recv(1) == b'x'": "",
     "a = socket.socket(socket.AF_UNIX); a.connect('socket'); assert a.recv(9) == b'hello'": "reach the socket",
     "a, b = socket.socketpair(); socket.send_fds(a, [b'x'], [1]); socket.recv_fds(b, 1, 1)": "pass a descriptor",
-    "assert open('fifo').read() == 'hello'": "use the FIFO",
-    "assert os.read(os.open('fifo', os.O_RDWR), 9) == b'hello'": "use the FIFO",
+    "assert open('fifo').read() == 'hello'": "open a FIFO",
+    "assert os.read(os.open('fifo', os.O_RDWR), 9) == b'hello'": "open a FIFO",
     "assert open('/run/openmosix/hpc/admin/version').read()": "use the hpc tree",
 }
 SERVER = """import socket, subprocess, sys

@@ -36,7 +36,6 @@ STATES = {
     "packets": [],
     "descriptors_in_flight": [],
     "forkserver": ["moved"],
-    "own_fifos": [],
     "fifo_in_vfork": [],
     "passed_events": [],
     "workers": [],
@@ -87,7 +86,7 @@ CASES += [slow("lock_of_an_ended_child", "moved"), slow("flock_of_an_ended_child
 LAST_STEP, MEMORY_WRITTEN = "home-last-step", "home-return"
 """Fault points of a return."""
 ABORTED = (
-    *("beside_orphans", "in_orphan", "root_ends", "late_session", "workers", "own_fifos", "passed_events"),
+    *("beside_orphans", "in_orphan", "root_ends", "late_session", "workers", "passed_events"),
     *("closed_but_watched", "watched_from_the_start", "many_descriptors", "locked_twice", "shared_locks"),
     *("locked_through_mapping", "at_deputys_address", "vdso_after_exec", "pending_signals"),
 )
@@ -115,7 +114,6 @@ for line in sys.stdin:
 """
 LOOP = 'seq 200000 | { read line; "$@" 3<&0 <&4; md5sum; }'
 LOOP_WITH_BACKGROUND = 'seq 200000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
-FIFOS = 'mkfifo full ended; seq 200000 > full & printf abcdef > ended & "$@"; exit'
 PACKETS = f"""{PYTHON} -ISc '
 import os, socket, subprocess, sys
 (far, near), server = socket.socketpair(type=socket.SOCK_SEQPACKET), socket.socket(1, socket.SOCK_SEQPACKET)
@@ -252,11 +250,8 @@ def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -
         slow(LOOP, "shared_pipe", "moved"),
         slow(LOOP_WITH_BACKGROUND, "shared_pipe", "placed"),
         slow(LOOP_WITH_BACKGROUND, "shared_pipe", "moved"),
-        slow(LOOP_WITH_BACKGROUND, "pipe_of_a_worker", "moved"),
         *(slow(SHARED_SOCKET.replace("FAMILY", "AF_UNIX"), "polled_socket", way) for way in ("moved", "placed")),
         slow(SHARED_SOCKET.replace("FAMILY", "AF_INET"), "polled_socket", "moved"),
-        slow(FIFOS, "fifos_from_home", "moved"),
-        slow('mkfifo full; seq 200000 > full & "$@"; exit', "fifo_for_both", "moved"),
         slow(PACKETS, "packets_from_home", "moved"),
     ],
     ids=lambda value: value if len(value) < 20 else "",

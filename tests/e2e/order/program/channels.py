@@ -31,9 +31,6 @@ class Channel:
     def open(self, player, fds, others_pid):
         """Called once the player is away, before either player takes a turn."""
 
-    def connect(self):
-        """Called after both players have returned from `open`."""
-
     def after_look(self, turn):
         """Called in each turn, after the look and before the change."""
 
@@ -51,20 +48,6 @@ class Pipe(Channel):
 
     def take(self, turn):
         assert os.read(self.fds[0], 1) == b"t"
-
-
-class Fifo(Pipe):
-    def make(self):
-        os.mkfifo("fifo0")
-        os.mkfifo("fifo1")
-        return [[], []]
-
-    def open(self, player, fds, others_pid):
-        self.player = player
-
-    def connect(self):
-        ends = [os.open(f"fifo{one}", os.O_RDONLY if one == self.player else os.O_WRONLY) for one in (0, 1)]
-        self.fds = ends[::-1] if self.player else ends
 
 
 class UnixSocket(Pipe):
@@ -217,7 +200,6 @@ class Exit(Channel):
 
 CHANNELS = {
     "pipe": Pipe,
-    "FIFO": Fifo,
     "unix socket": UnixSocket,
     "TCP socket": TcpSocket,
     "semaphore": Semaphore,

@@ -65,9 +65,6 @@ class Player:
         for name in LOOKS:
             self.things.cache(name)
 
-    def connect(self):
-        self.channel.connect()
-
     def play(self, seed):
         """Each player changes each thing once. Only the first look after a turn is at risk, so it has just one."""
         names = [one for two in zip(shuffled(seed), shuffled(-seed - 1), strict=True) for one in two]

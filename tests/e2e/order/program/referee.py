@@ -89,8 +89,6 @@ class Referee:
             for seat, other in zip(self.seats, self.seats[::-1], strict=True):
                 seat.tell("open", other.pid, self.things.versions)
             self._hear_both()
-            self._tell_both("connect")
-            self._hear_both()
             self.are_open = True
         if isinstance(self.channel, Exit):
             return self._play_to_exits(int(seed)) + self._wrong_output(2)

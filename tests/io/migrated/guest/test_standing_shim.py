@@ -263,7 +263,7 @@ async def test_opening_a_fifo_causes_a_recall(home: Home) -> None:
     opens = [f"sysopen(F, 'fifo', {access | more})" for access in accesses for more in (0, os.O_NONBLOCK)]
     # Each job would end at once.  The two blocking opens would meet each other on the host.
     for job in [await home.start("/usr/bin/perl", "-e", one).go() for one in opens]:
-        assert (await job.expect(RecallWanted)).name == f"use the FIFO {fifo}"
+        assert (await job.expect(RecallWanted)).name == "open a FIFO"
 
 
 async def test_signals_do_not_interrupt_an_intercepted_open(home: Home) -> None:

@@ -10,12 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from migrated.linux import syscalls
-from migrated.probe.status import children
-from migrated.probe.thread_activity import Activity
 from migrated.resources.inet.sockstat import SocketCounts
-from omlab.node import wait_for
 from omprotocol.rhythm import BEAT_S, next_beat, next_beat_s
-from tests.io.migrated.survey.test_check import program
 
 
 def in_a_network_of_its_own(work: Callable[[], None]) -> None:
@@ -43,21 +39,6 @@ def test_socket_counts_show_whether_a_namespace_has_a_socket_with_a_port(family:
         counts.close()
 
     in_a_network_of_its_own(look)
-
-
-def test_a_thread_that_has_not_run_since_the_last_poll_is_in_no_new_wait() -> None:
-    with program("pass") as pid:
-        activity = Activity()
-        wait_for(lambda: activity.may_have_blocked([pid]), "it to rest")
-        wait_for(lambda: not activity.may_have_blocked([pid]), "it to be known")
-        assert not activity.may_have_blocked([pid])
-        with program("pass") as other:
-            wait_for(lambda: activity.may_have_blocked([pid, other]), "the other to rest")
-
-
-def test_a_computing_process_is_not_waiting() -> None:
-    with program("child = os.fork()\nwhile child == 0: pass", at_end="os.kill(child, 9); os.wait()") as pid:
-        assert not Activity().may_have_blocked(children(pid))
 
 
 def test_all_pollers_wake_at_the_same_tick() -> None:

@@ -1,41 +1,16 @@
-"""The ends of a relay that read and write pipes and FIFOs."""
+"""The ends of a relay that read and write pipes."""
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
-from migrated.relay.ends import WINDOW_BYTES, Sink, Source, reading_end
-from migrated.relay.messages import Data, EndOfInput, Taken
+from migrated.relay.ends import WINDOW_BYTES, Sink
+from migrated.relay.messages import Data, Taken
 from migrated.relay.packet_ends import PacketSource
 from migrated.relay.packet_framing import unframed
-from migrated.wire.messages import Message
-
-
-@pytest.mark.parametrize("kind", [Source, PacketSource])
-def test_a_silent_new_writer_does_not_block_the_source(tmp_path: Path, kind: type[Source]) -> None:
-    os.mkfifo(fifo := tmp_path / "fifo")
-    told: list[Message] = []
-
-    async def read(original: int) -> None:
-        fifo.write_bytes(b"")
-        source = kind(1, reading_end(original), told.append, paused=True)
-        with fifo.open("wb", buffering=0) as writer:
-            source.drain()
-            assert not told
-            writer.write(b"late")
-        source.drain()
-        source.close()
-
-    with open(os.open(fifo, os.O_RDONLY | os.O_NONBLOCK), "rb") as original:
-        os.set_blocking(original.fileno(), True)
-        asyncio.run(read(original.fileno()))
-        assert os.get_blocking(original.fileno())
-    assert [type(message) for message in told] == [Data, EndOfInput]
 
 
 @pytest.mark.parametrize("flags", [0, os.O_DIRECT], ids=["bytes", "packets"])

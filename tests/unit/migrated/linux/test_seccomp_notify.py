@@ -83,10 +83,7 @@ def test_which_calls_are_intercepted(members: list[int], stats: bool) -> None:
     assert [verdict(program, number, 40) for number in (QUEUE, FSTATFS, BIND, LISTEN)] == [NOTIFY] * 4
     assert verdict(program, STAT) == (NOTIFY if stats else ALLOW)
     assert verdict(program, WRITE) == ALLOW
-    at_once = os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC
-    for flags in (at_once, at_once | os.O_CREAT, os.O_WRONLY, os.O_NONBLOCK):
-        verdicts = {verdict(program, OPEN, more=(flags, 0)), verdict(program, OPENAT, more=(0, flags))}
-        assert verdicts == {NOTIFY if flags == at_once else ALLOW}
+    assert verdict(program, OPEN) == verdict(program, OPENAT) == ALLOW
     assert {verdict(program, KILL, member) for member in (*members[:200], 1000, 1999)} == {ALLOW}
     assert {verdict(program, KILL, other) for other in (1, 39, 999, 2000, 2**32 - 1)} == {NOTIFY}
 

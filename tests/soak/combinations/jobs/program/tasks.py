@@ -126,6 +126,20 @@ def _bound_address(family: int, _: object) -> Iterator[None]:
         yield
 
 
+def _make_token() -> None:
+    Path(_TABLE).touch()
+    os.mkfifo(_LOCK)
+    _kept_open(_LOCK, "r+b").write(b"+")
+
+
+@contextlib.contextmanager
+def _token_of_fifo(_: object) -> Iterator[None]:
+    with open(_LOCK, "r+b", buffering=0) as tokens:
+        token = tokens.read(1)
+        yield
+        tokens.write(token)
+
+
 @functools.cache
 def _semaphore() -> contextlib.AbstractContextManager[object]:
     return multiprocessing.get_context("fork").Lock()
@@ -229,6 +243,7 @@ TASKS = {
     "pid-lock": Task(_under_pid_lock, functools.partial(lines_of, _TABLE), Path(_TABLE).touch),
     "bound-port": _appending(functools.partial(_bound_address, socket.AF_INET)),
     "abstract-name": _appending(functools.partial(_bound_address, socket.AF_UNIX)),
+    "fifo-token": _appending(_token_of_fifo)._replace(prepare=_make_token),
     "large-file": Task(_through_large_file, _rows_of_large_file, lambda: Path(_TABLE).write_bytes(bytes(1 << 19))),
     "rename": Task(_rename_into_place),
     "sqlite": _inserting("delete"),
