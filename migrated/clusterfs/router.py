@@ -124,7 +124,7 @@ class Router:
             branch.fail_waiting()
 
     def _holds_for_recall(self, header: Header, body: memoryview, node: int) -> bool:
-        if node == self._own or header.opcode == Opcode.IOCTL or not changes_something(header.opcode, body):
+        if node == self._own or not changes_something(header.opcode, body):
             return False
         if (shim := connect_to_shim(self._run_dir, header.pid)) is not None:
             assert self._tasks is not None

@@ -15,6 +15,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from migrated.core import offset_uses
 from migrated.core.descriptor_uses import BY_ARGUMENT, INDIRECT
 from migrated.core.memory_uses import FEWER_ADDRESSES, NESTED, REGISTERS
 from migrated.core.page_runs import Run
@@ -121,6 +122,24 @@ def watching(descriptors: Sequence[int]) -> bytes:
     for position, calls in BY_ARGUMENT.items():
         code += _if_called(calls, _unless_injected((_load_argument(position), *tests)))
     return _pack(code) if descriptors else b""
+
+
+def watching_offsets(descriptors: Sequence[int], logs: Sequence[int]) -> bytes:
+    """Like `watching`, for the calls that use the offsets of `descriptors`, and those that `logs` do not allow."""
+
+    def tests(position: int, numbers: Sequence[int]) -> _Code:
+        notify = _Instruction(_RETURN, NOTIFY)
+        return (
+            _load_argument(position),
+            *(one for fd in numbers for one in (_Instruction(_IF_EQUAL, fd, 0, 1), notify)),
+        )
+
+    code = _if_called(offset_uses.ON_LOGS, _unless_injected(tests(0, logs))) if logs else ()
+    for position, calls in offset_uses.BY_ARGUMENT.items() if descriptors else ():
+        code += _if_called(calls, _unless_injected(tests(position, descriptors)))
+    for call, commands in offset_uses.BY_COMMAND.items() if descriptors else ():
+        code += _if_called([call], _unless_injected(_if_among(_ARGUMENTS_AT + 8, commands, tests(0, descriptors))))
+    return _pack(code)
 
 
 def watching_memory(ranges: Sequence[Run]) -> bytes:
@@ -241,8 +260,13 @@ def _allow_calls(names: str) -> _Code:
 
 def _if_called(numbers: Sequence[int], then: _Code) -> _Code:
     """Run `then` for the calls with these numbers; otherwise fall through."""
-    tests = (_Instruction(_IF_EQUAL, number, len(numbers) - at) for at, number in enumerate(numbers))
-    return (_Instruction(_LOAD, _NUMBER_AT), *tests, _Instruction(_JUMP, len(then)), *then)
+    return _if_among(_NUMBER_AT, numbers, then)
+
+
+def _if_among(at: int, values: Sequence[int], then: _Code) -> _Code:
+    """Like `_if_equal`, for any of `values`, and for code of any length."""
+    tests = (_Instruction(_IF_EQUAL, value, len(values) - index) for index, value in enumerate(values))
+    return (_Instruction(_LOAD, at), *tests, _Instruction(_JUMP, len(then)), *then)
 
 
 def _unless_injected(then: _Code) -> _Code:

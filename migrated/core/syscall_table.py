@@ -13,7 +13,7 @@ from typing import Final
 from migrated.core import ioctl_requests
 from migrated.core.inet_options import IPV6, SOCKET, OptionHandling, OptionId, options_with
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Works
+from migrated.core.syscall_rules import INT, OFFSET_QUESTION, ByArgument, ByOption, ByProcess, Recall, Rule, Works
 from omprotocol.home_marker import MARKER_PID
 
 FOREIGN: Final = -1
@@ -223,6 +223,8 @@ _SYSTEM_V: Final = Recall(Cause.SYSTEM_V)
 # Files.
 
 _O_ASYNC = 0o20000
+_WRITEV: Final = _if_any(2, INT & ~0xF, EMULATED, AT_HOME)
+"""FUSE may divide a write of 16 buffers or more, however small they are."""
 _STAT: Final = ByOption(STATS_OPTION, AT_HOME)
 _STAT_AT: Final = ByOption(STATS_OPTION, AT_HOME)
 _POLL: Final = ByOption(POLLS_OPTION, ANYWHERE)
@@ -257,7 +259,7 @@ _IOCTL: Final = ByArgument(
         (0x8004_5430, 0x4004_5431, 0x5441): ANYWHERE,  # for a pseudo-terminal: TIOCGPTN, TIOCSPTLCK, TIOCGPTPEER
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
         (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD
-        (*ioctl_requests.CLONING, *ioctl_requests.ALLOCATING): AT_HOME,
+        (*ioctl_requests.CLONING, *ioctl_requests.ALLOCATING, OFFSET_QUESTION): AT_HOME,
         (0x5452,): _SIGNAL_DRIVEN,  # FIOASYNC
     },
     ByArgument(1, {(0x8900,): Recall(Cause.NAMESPACE, "use a network interface")}, _OTHER_REQUEST, mask=0xFF00),
@@ -339,7 +341,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     17: ("pread64", AT_HOME),
     18: ("pwrite64", AT_HOME),
     19: ("readv", AT_HOME),
-    20: ("writev", AT_HOME),
+    20: ("writev", _WRITEV),
     21: ("access", AT_HOME),
     22: ("pipe", AFTER_VFORK),
     23: ("select", _POLL),

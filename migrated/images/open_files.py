@@ -58,6 +58,16 @@ def with_path(images: dict[str, bytes], descriptions: set[int], path: str) -> di
     return images | {FILES: encode(FILES, images[FILES], entries)}
 
 
+def with_positions(images: dict[str, bytes], positions: Mapping[int, int]) -> dict[str, bytes]:
+    """The images with other offsets, which are given by description.  Raises ValueError."""
+    if not positions:
+        return images
+    entries = list(decode(FILES, images[FILES]))
+    for file in files_of_type(entries, "reg"):
+        file.pos = positions.get(file.id, file.pos)
+    return images | {FILES: encode(FILES, images[FILES], entries)}
+
+
 def merge_descriptions(images: dict[str, bytes], description: int, others: set[int]) -> dict[str, bytes]:
     """The images with the open files `others` merged into `description`.  Raises ValueError.
 

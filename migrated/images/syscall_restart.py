@@ -76,7 +76,7 @@ _INTERCEPTED = frozenset(number for number, (_, rule) in TABLE.items() if any(ma
 _MAY_BLOCK = ALWAYS_INTERRUPTED | set(
     numbers_of(
         "open ioctl sendmsg fcntl syslog io_getevents mq_timedsend mq_timedreceive request_key openat "
-        "sendmmsg io_pgetevents io_uring_enter futex_wait"
+        "sendmmsg io_pgetevents io_uring_enter futex_wait writev"
     )
 )
 """The intercepted calls that a signal can interrupt at home too."""

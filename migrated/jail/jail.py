@@ -128,6 +128,7 @@ class Jail:
             forks=needs.intercepts_forks,
             watched_fds=needs.watched_fds,
             watched_memory=needs.watched_memory,
+            offset_watch=needs.offset_watch,
         )
         self.request(request, [*inherited.values()])
 

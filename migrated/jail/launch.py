@@ -102,6 +102,7 @@ def launch(
     forks: bool = False,
     watched_fds: Sequence[int] = (),
     watched_memory: Sequence[Run] = (),
+    offset_watch: bytes = b"",
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
 
@@ -135,7 +136,7 @@ def launch(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
         intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks)
-        watches = watching(watched_fds) + watching_memory(watched_memory)
+        watches = watching(watched_fds) + watching_memory(watched_memory) + offset_watch
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

@@ -38,6 +38,7 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     polls: bool = False
     watched_fds: list[int] = []
     watched_memory: list[Run] = []
+    offset_watch: bytes = b""
     """See `JailNeeds`."""
     forks: bool = False
     """See `filter_program`."""

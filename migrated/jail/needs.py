@@ -21,6 +21,8 @@ class JailNeeds:
     """Every call that may use one of these descriptors is intercepted."""
     watched_memory: list[Run] = field(default_factory=list)
     """The same for these ranges of addresses."""
+    offset_watch: bytes = b""
+    """The result of `watching_offsets`."""
     tracked: dict[str, int] = field(default_factory=dict)
     """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
     terminal_fd: int | None = None

@@ -253,6 +253,7 @@ class Subreaper:
             forks=request.forks,
             watched_fds=request.watched_fds,
             watched_memory=request.watched_memory,
+            offset_watch=request.offset_watch,
         )
 
     def _on_driver(self, running: Launch) -> None:

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 
-from migrated.mfs.protocol.sync_points import AfterOutput, Guarded, Synchronize, SyncScope
+from migrated.mfs.protocol.sync_points import AfterOutput, Guarded
 from migrated.wire.framing import unpack
 from migrated.wire.link import Link, LinkLost
 from migrated.wire.message_link import Handle, MessageLink
@@ -83,9 +83,6 @@ class JobLink(MessageLink):
             self.on_post(message)
         if not self.is_closed:
             self._standing.post(self._envelope(message), overtakes=overtakes)
-
-    def serving_sync_points(self, scope: SyncScope, synchronize: Synchronize) -> AbstractContextManager[None]:
-        return self._standing.serving_sync_points(scope, synchronize, self._job)
 
     def guarding_output(self, readable: int, after: AfterOutput) -> AbstractContextManager[Callable[[Guarded], None]]:
         return self._standing.guarding_output(readable, after, self._job)

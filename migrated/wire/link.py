@@ -17,7 +17,7 @@ from typing import Any
 
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.sync_points import AfterOutput, Guarded, Synchronize, SyncScope
+from migrated.mfs.protocol.sync_points import AfterOutput, Guarded
 from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
@@ -151,14 +151,6 @@ class Link(MessageLink):
         """A program can observe the next message, so that must also wait for changes that no event has reported."""
         if self._order is not None:
             self._order.announce()
-
-    def serving_sync_points(
-        self, scope: SyncScope, synchronize: Synchronize, job: int = 0
-    ) -> contextlib.AbstractContextManager[None]:
-        """On a host: see `SyncPoints.serving`."""
-        if not isinstance(self._order, RequestOrder):
-            return contextlib.nullcontext()
-        return self._order.sync_points.serving(job, scope, synchronize)
 
     def guarding_output(
         self, readable: int, after: AfterOutput, job: int = 0

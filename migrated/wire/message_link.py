@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Protocol
 
-from migrated.mfs.protocol.sync_points import AfterOutput, Guarded, Synchronize, SyncScope
+from migrated.mfs.protocol.sync_points import AfterOutput, Guarded
 from migrated.wire.messages import Message
 
 Handle = Callable[[Message], bool]
@@ -31,7 +31,6 @@ class MessageLink(Protocol):
     def is_behind(self) -> bool: ...
     async def send(self, message: Message) -> None: ...
     def post(self, message: Message, *, overtakes: bool = False) -> None: ...
-    def serving_sync_points(self, scope: SyncScope, synchronize: Synchronize) -> AbstractContextManager[None]: ...
     def guarding_output(
         self, readable: int, after: AfterOutput
     ) -> AbstractContextManager[Callable[[Guarded], None]]: ...

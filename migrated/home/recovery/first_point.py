@@ -117,6 +117,7 @@ def _describe(home: HomeState, states: dict[int, BodyState]) -> Captured:
         pid, positions = one.facts.pid, {entry.fd: entry.position for entry in one.descriptors}
         for file in states[pid].files:
             file.offset = positions[file.fd]  # the body is already moving those that it shares with home
+            file.keeps_offset = True
         in_image = (
             home.description.signals_in_image
             if pid == home.pid

@@ -141,12 +141,14 @@ class StandingJail:
         polls: bool = False,
         may_fork: bool = True,
         covers: Mapping[str, str] | None = None,
+        watch: bytes = b"",
     ) -> PlacedJob:
         """Have a job prepared, up to `JailReady`.  Does not block.  Raises MosixError; the job then never runs.
 
         `given`: by the job's descriptor number, the caller's descriptors that it gets.  They remain the caller's.  The
         job's other files, devices and terminals are opened in the jail.  `children`: PIDs that are free at home.
-        `stats`, `may_fork`: see `placed_filter`.  `covers`: more entries for `proc_covers`.
+        `stats`, `may_fork`: see `placed_filter`.  `covers`: more entries for `proc_covers`.  `watch`: the
+        instructions to put before the job's filter.
         """
         cgroups = self._built()
         try:
@@ -162,7 +164,8 @@ class StandingJail:
                 setting = JobSetting(
                     number=next(self._numbers),
                     children=children,
-                    seccomp_filter=placed_filter(
+                    seccomp_filter=watch
+                    + placed_filter(
                         start.pid,
                         children,
                         stats=stats,

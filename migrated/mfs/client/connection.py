@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
+from migrated.core.syscall_rules import OFFSET_QUESTION
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, Stream, pending
 from migrated.mfs.client.fifo_opens import holds_fifo_open
@@ -28,9 +29,9 @@ from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.protocol.dir_leases import DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.extensions import Extension
-from migrated.mfs.protocol.fuse_constants import FMODE_EXEC, UNANSWERED, Notify, Opcode
+from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_structs import HEADER, OPEN_IN, WRITE_IN, WRITE_OUT
+from migrated.mfs.protocol.fuse_structs import HEADER, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAX_REQUEST_BYTES,
@@ -55,6 +56,11 @@ LAZY_S, _LAZY_BYTES = 0.002, 4096
 _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
 """Answered locally: no process waits for these replies, and the kernel ignores their contents."""
 _LOCKS: Final = (Opcode.SETLK, Opcode.SETLKW)
+_RECALLING: Final[dict[int, bytes]] = {
+    Opcode.OPEN: b"start the 32-bit program ",
+    Opcode.WRITE: b"write more to a common file than its host can pass on in one piece",
+}
+"""What a job was about to do if home refuses the request with NEEDS_HOME.  The reply may add a path."""
 _ENDS_COPY: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE, Opcode.SETATTR, Opcode.FORGET})
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
@@ -63,6 +69,7 @@ _WANT_READ: Final = (BlockingIOError, ssl.SSLWantReadError)
 _ROUNDS: Final = 16
 _FORGETS_WANTED_MAX: Final = 64
 _CALLER: Final = struct.Struct("=32xI")
+_COMMAND: Final = struct.Struct("=52xI")
 _INVAL_INODE: Final = struct.Struct("=16xQqq")
 
 
@@ -117,8 +124,8 @@ class ProxyConnection:
         self._in_end = 0
         self._pending: dict[int, int] = {}
         """The opcodes of the requests that home has yet to answer."""
-        self._executing: dict[int, int] = {}
-        """The calling thread of each of those that opens a program."""
+        self._callers: dict[int, int] = {}
+        """The calling thread of each of those that home may refuse with NEEDS_HOME."""
         self._checking: dict[int, bytes] = {}
         """The header of each that is a GETATTR."""
         self._send_wants_read = self._recv_wants_write = False
@@ -224,7 +231,8 @@ class ProxyConnection:
             self.room()[count : count + len(condition)] = condition
             count += len(condition)
             _REQUEST.pack_into(request, 0, count, opcode, unique, node_id)
-        self._complete(opcode, unique, node_id, request)
+        (thread,) = _CALLER.unpack_from(request)
+        self._complete(opcode, unique, node_id, request, thread)
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
             self._queue_acknowledged(write_behind, node_id, request, now)
@@ -258,6 +266,8 @@ class ProxyConnection:
         else:
             if opcode in _LOCKS:
                 self._mode.closes.locks(node_id)
+            if opcode in _RECALLING:
+                self._callers[unique] = thread
             self._pending[unique] = opcode
             return len(self._pending) > 1
         if may_wait and self._lazy_bytes < _LAZY_BYTES:
@@ -280,12 +290,9 @@ class ProxyConnection:
                 self.room()[: len(request)] = request
                 self.take(len(request))
 
-    def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview) -> None:
+    def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview, thread: int) -> None:
         """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
-        (thread,) = _CALLER.unpack_from(request)
-        if opcode == Opcode.OPEN and OPEN_IN.unpack(request, HEADER_BYTES).flags & FMODE_EXEC:
-            self._executing[unique] = thread
-        elif opcode == Opcode.GETATTR:
+        if opcode == Opcode.GETATTR:
             self._checking[unique] = bytes(request[:HEADER_BYTES])
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
@@ -382,7 +389,7 @@ class ProxyConnection:
         """The reply to a request if it can be given locally, otherwise empty."""
         if opcode in self._xattr_opcodes:
             return self._xattrs.answer(opcode, unique, node_id, request, now)
-        if opcode == Opcode.IOCTL:  # MFS has no ioctls, and Python calls isatty() on every file
+        if opcode == Opcode.IOCTL and _COMMAND.unpack_from(request) != (OFFSET_QUESTION,):  # as for isatty(3)
             return error_reply(unique, errno.ENOTTY)
         if answer := self._mode.answer(opcode, unique, node_id, request, now):
             return answer
@@ -491,7 +498,7 @@ class ProxyConnection:
             self.refused += 1
             return
         self.replies += 1
-        opcode, thread = self._pending.pop(unique), self._executing.pop(unique, 0)
+        opcode, thread = self._pending.pop(unique), self._callers.pop(unique, 0)
         if opcode == Opcode.READ and self._cached is not None:
             message = self._cached.complete(unique, _REPLY.unpack_from(message)[1], message)
         header = self._checking.pop(unique, None)
@@ -500,7 +507,7 @@ class ProxyConnection:
         if header is not None and holds_fifo_open(self._parts, header, message):
             return
         if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:
-            self._held.hold(unique, thread, b"start the 32-bit program " + message[REPLY_HEADER_BYTES:])
+            self._held.hold(unique, thread, _RECALLING[opcode] + message[REPLY_HEADER_BYTES:])
             return
         self._gate.pass_reply(opcode, unique, message, self._write, self._received_at)
 

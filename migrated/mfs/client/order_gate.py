@@ -10,8 +10,7 @@ A request never passes because it has waited too long. It goes on waiting, or it
 A reply from home passes these steps, in this order:
 
 1. In a compiler jail, a reply with attributes queues in the compilers' dropper while that is busy, and skips the rest.
-2. A reply that grants a lock or changes a name waits at a sync point, if its job shares an offset.
-3. It is written in the first of these ways that applied when it arrived:
+2. It is written in the first of these ways that applied when it arrived:
    a. by the notifier, if it is the first reply after an INVAL_INODE of pages;
    b. by the dropper, if that is busy, and the reply changes a name or has attributes that a drop has crossed;
    c. at once.
@@ -24,7 +23,7 @@ drops a page only under the lock of that page. Each writes its messages in order
 * The compilers' dropper drops the pages of DROP_PAGES. It is apart because it also delays writes, for whose pages the
   dropper may wait.
 
-/mfs has only step 3a, and its notifier drops the pages too. `now` is in monotonic seconds.
+/mfs has only step 2a, and its notifier drops the pages too. `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.expiring_names import ExpiringNames
 from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN, REPLY_HEADER
+from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN
 from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES, changes_something
 from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.local_close import LocalClose
-from migrated.mfs.protocol.sync_points import SyncPoints, SyncScope
+from migrated.mfs.protocol.sync_points import SyncPoints
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -106,7 +105,7 @@ class PlainGate:
         return False
 
     def pass_reply(self, opcode: int, unique: int, reply: memoryview, write: _Write, now: float) -> None:
-        """Steps 2 and 3 for a reply from home. `write` gives it to the kernel at once."""
+        """Step 2 for a reply from home. `write` gives it to the kernel at once."""
         self._writer(write)(reply)
 
     def abandon(self) -> list[int]:
@@ -138,8 +137,6 @@ class OrderGate(PlainGate):
         self._crossed: set[int] = set()
         """The requests for attributes that were at home when the last invalidation of pages arrived."""
         self._held: dict[int, _Held] = {}
-        self._acquiring: dict[int, int] = {}
-        """The requests whose replies are sync points, each with its job."""
 
     def expire_name(self, message: memoryview) -> bool:
         self.notify(message)
@@ -169,12 +166,7 @@ class OrderGate(PlainGate):
             return False
         is_unlock = opcode == Opcode.FLUSH or (opcode in _LOCKS and LOCK_IN.unpack(request, HEADER_BYTES).type == NONE)
         is_name = opcode not in _CHANGES
-        has_offset = is_name and self._points.scope_of(job) == SyncScope.LOCKS_AND_NAMES
-        if has_offset and not is_unlock:
-            self._acquiring[header.unique] = job
-        if not (
-            (has_offset and (is_unlock or opcode not in _LOCKS)) or self._points.may_have_output(job, is_name=is_name)
-        ):
+        if not self._points.may_have_output(job, is_name=is_name):
             return False
         thread = 0 if is_unlock else header.pid  # a close cannot be repeated
         release = partial(self.passed.append, bytes(request))
@@ -186,15 +178,7 @@ class OrderGate(PlainGate):
         write = self._writer(self._dropper.tell if follows_drop and self._dropper.is_busy else write)
         if opcode == Opcode.LOOKUP and (found := number_in(reply)) in self._names:
             self._names.distrust(found)
-        job = self._acquiring.pop(unique, None)
-        if (
-            job is None
-            or REPLY_HEADER.unpack(reply).error
-            or not self._synchronizes(
-                unique, _Held(partial(write, memoryview(bytes(reply))), now + _PATIENCE_S, job=job)
-            )
-        ):
-            write(reply)
+        write(reply)
 
     def __bool__(self) -> bool:
         return bool(self._held or self.passed)
@@ -229,7 +213,6 @@ class OrderGate(PlainGate):
     def _recall(self, unique: int, action: bytes) -> bool:
         if self._recalls is None or unique not in self._held or not self._held[unique].thread:
             return False
-        self._acquiring.pop(unique, None)
         self._recalls.hold(unique, self._held.pop(unique).thread, action)
         return True
 

@@ -227,6 +227,14 @@ class DirentHead(NamedTuple):
     type: int
 
 
+class OffsetQuestionIn(NamedTuple):
+    """An IOCTL with eight bytes of data.  The only one that MFS has is OFFSET_QUESTION."""
+
+    fh: int
+    command: int
+    offset: int
+
+
 class LseekIn(NamedTuple):
     fh: int
     offset: int
@@ -306,6 +314,8 @@ FALLOCATE_IN: Final = Layout("=QQQI4x", FallocateIn)
 DIRENT_HEAD: Final = Layout("=QQII", DirentHead)
 LSEEK_IN: Final = Layout("=QQI4x", LseekIn)
 LSEEK_OUT: Final = Layout("=Q", One)
+OFFSET_QUESTION_IN: Final = Layout("=Q4xI16xq", OffsetQuestionIn)
+OFFSET_QUESTION_OUT: Final = Layout("=16xq", One)
 COPY_FILE_RANGE_IN: Final = Layout("=QQQQQQQ", CopyFileRangeIn)
 FORGET_IN: Final = Layout("=Q", One)
 BATCH_FORGET_IN: Final = Layout("=I4x", One)

@@ -56,6 +56,7 @@ _READ_ONLY: Final = frozenset(
         Opcode.OPENDIR, Opcode.READDIR, Opcode.READDIRPLUS, Opcode.RELEASEDIR, Opcode.FSYNCDIR, Opcode.GETLK,
         Opcode.SETLK, Opcode.SETLKW, Opcode.NOTIFY_REPLY,
         Opcode.ACCESS, Opcode.INTERRUPT, Opcode.BMAP, Opcode.DESTROY, Opcode.POLL, Opcode.LSEEK, Opcode.SYNCFS,
+        Opcode.IOCTL,
     }
 )  # fmt: skip
 """Requests that modify nothing at home. OPEN is handled separately, since it can truncate."""

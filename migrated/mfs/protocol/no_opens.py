@@ -13,7 +13,7 @@ from typing import Final
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification
 
 NEEDS_HOME: Final = errno.EREMOTE
-"""The error for a GETATTR of a file that only home can open.  The thread is held, and its job is recalled."""
+"""The error for a request that only works at home.  The thread is held, and its job is recalled."""
 HANDLE: Final = struct.Struct("=Q")
 """The first field of each request that has a handle, except GETATTR and SETATTR."""
 _NODE: Final = struct.Struct("=Q")

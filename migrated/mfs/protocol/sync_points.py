@@ -1,8 +1,7 @@
-"""Keeps the file operations that pass a turn from overtaking what travels on the link: offsets and output.
+"""Keeps the file operations that pass a turn from overtaking what travels on the link: the job's output.
 
-A *sync point* is a change of a file or an unlock by a job whose output is not yet written at home. If the job shares an
-offset, so is each lock and each change of a name. The FUSE proxy holds such an operation until the job's shim has
-exchanged its news with home. See docs/dev/order.md.
+A *sync point* is a change of a file or an unlock by a job whose output is not yet written at home. The FUSE proxy
+holds such an operation until it is. See docs/dev/order.md.
 """
 
 from __future__ import annotations
@@ -23,8 +22,6 @@ from migrated.mfs.protocol.job_slots import JOB_SLOTS
 _QUESTION: Final = struct.Struct("=QQ?")
 _ANSWER: Final = struct.Struct("=Q?")
 
-Synchronize = Callable[[Callable[[], None]], None]
-"""Exchanges a job's news with home, and then calls its argument. Must not block."""
 AfterOutput = Callable[[Callable[[], None], Callable[[], None], bool], None]
 """Calls its first argument when the job's output is written, and before that its second if a reader stalls.
 
@@ -41,22 +38,14 @@ class Guarded(enum.IntEnum):
     CHANGES = 2
 
 
-class SyncScope(enum.IntEnum):
-    """Which operations of a job are sync points even without output."""
-
-    NONE = 0
-    LOCKS_AND_NAMES = 1
-
-
 class SyncPoints:
     """The shim creates this object, and forks the proxy with `for_proxy`. A moved job has the number 0."""
 
     def __init__(self) -> None:
         self._shims_end, self.proxys_end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-        self._is_served, self._guards, self._scopes = (mmap.mmap(-1, JOB_SLOTS) for _ in range(3))
+        self._is_served, self._guards = mmap.mmap(-1, JOB_SLOTS), mmap.mmap(-1, JOB_SLOTS)
         self._outputs = select.epoll()
         self._guarded: dict[int, AfterOutput] = {}
-        self._synchronized: dict[int, Synchronize] = {}
 
     @property
     def for_proxy(self) -> set[int]:
@@ -93,16 +82,6 @@ class SyncPoints:
             del self._guarded[job]
             self._outputs.unregister(readable)
 
-    @contextlib.contextmanager
-    def serving(self, job: int, scope: SyncScope, synchronize: Synchronize) -> Iterator[None]:
-        """In the shim's loop: meanwhile, call `synchronize` at the end of each sync point of the job."""
-        self._synchronized[job], self._scopes[job % JOB_SLOTS] = synchronize, scope
-        try:
-            yield
-        finally:
-            self._scopes[job % JOB_SLOTS] = SyncScope.NONE
-            del self._synchronized[job]
-
     def pause(self, job: int, *, is_paused: bool) -> None:
         """In the shim: suspend the job's sync points, before the loop waits for a call or the death of its body."""
         if job in self._guarded:
@@ -114,14 +93,8 @@ class SyncPoints:
                 unique, job, is_name = _QUESTION.unpack(question)
                 if job in self._guarded:
                     self._guarded[job](
-                        partial(self._synchronize, unique, job), partial(self._answer, unique, True), is_name
+                        partial(self._answer, unique, False), partial(self._answer, unique, True), is_name
                     )
-
-    def _synchronize(self, unique: int, job: int) -> None:
-        if job in self._synchronized:
-            self._synchronized[job](partial(self._answer, unique, False))
-        else:
-            self._answer(unique, False)
 
     def _answer(self, unique: int, is_stalled: bool) -> None:
         with contextlib.suppress(BlockingIOError):  # the proxy asks again, unless it has ended
@@ -130,10 +103,6 @@ class SyncPoints:
     def is_served(self, job: int) -> bool:
         """Whether the job has sync points now. This and the following methods run in the proxy."""
         return bool(self._is_served[job % JOB_SLOTS])
-
-    def scope_of(self, job: int) -> int:
-        """The job's SyncScope."""
-        return self._scopes[job % JOB_SLOTS]
 
     def may_have_output(self, job: int, *, is_name: bool) -> bool:
         """Output passes from its descriptor to the shim, so the two are checked in that order."""

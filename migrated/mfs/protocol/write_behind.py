@@ -20,6 +20,7 @@ from migrated.mfs.protocol.fuse_constants import WRITE_CACHE
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
 from migrated.mfs.protocol.sequence import Counts
+from migrated.mfs.protocol.whole_writes import WHOLE_BYTES
 
 LATE_S, LATE_BYTES = 1.0, 256 << 10
 ANSWERED: Final = 1 << 31
@@ -89,7 +90,8 @@ class WriteBehind:
         left, until_s = self._credits.get(args.fh, (0, 0.0))
         if not left:
             return b""
-        if now >= until_s or args.size > left:
+        may_be_torn = args.flags & os.O_APPEND and left > WHOLE_BYTES  # home has granted it without that flag
+        if now >= until_s or args.size > left or may_be_torn:
             del self._credits[args.fh]
             return b""
         if args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK or args.offset >= _LARGE_OFFSET:

@@ -345,7 +345,7 @@ class ServedConnection:
             flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
         offer = parse_init(body)
         self.session.tags_devices = options.tags_devices
-        self.session.recalls_for_32_bit = bool(offered_extensions(body) & HOLDS_PROGRAMS)
+        self.session.can_recall = bool(offered_extensions(body) & HOLDS_PROGRAMS)
         self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None

@@ -13,6 +13,7 @@ import os
 import time
 from typing import Final
 
+from migrated.core.syscall_rules import OFFSET_QUESTION
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol import open_leases
 from migrated.mfs.protocol.closed_files import borrow, report_closed
@@ -36,6 +37,8 @@ from migrated.mfs.protocol.fuse_structs import (
     FSYNC_IN,
     LSEEK_IN,
     LSEEK_OUT,
+    OFFSET_QUESTION_IN,
+    OFFSET_QUESTION_OUT,
     OPEN_IN,
     OPEN_OUT,
     READ_IN,
@@ -48,13 +51,17 @@ from migrated.mfs.protocol.fuse_structs import (
 )
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, pack_entry, store_pages
 from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.protocol.programs_32_bit import Program32Bit, is_32_bit_program
+from migrated.mfs.protocol.whole_writes import WHOLE_BYTES, may_be_divided
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.refresh import note_write
+from migrated.mfs.server.caching.write_credits import CREDIT_BYTES
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, ServerSession, checked_name
+from migrated.mfs.server.shared_descriptions import SharedOffset
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.undo.fence import job_of
 
@@ -94,21 +101,19 @@ def _check_program(fd: int) -> None:
 
 
 def _opened(session: ServerSession, fd: int, node: Inode, flags: int, *, is_borrowed: bool = False) -> bytes:
-    if flags & FMODE_EXEC and session.recalls_for_32_bit:
+    if flags & FMODE_EXEC and session.can_recall:
         _check_program(fd)
     handle, file = _add_file(session, fd, node)
     file.is_borrowed = is_borrowed
-    if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
-        file.log = common
+    if file.is_restored and (common := session.common.get(node.key)) and common.is_opened_with(flags):
+        _share(file, common, flags)
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
     data_files = _note_reader(session, fd, node, status, flags)
     if standing is not None:
         keeps_pages = standing.keeps_pages(node, status, now)
     else:
         keeps_pages = data_files is None or data_files.keeps_pages(node, fd, status, now)
-    if flags & os.O_ACCMODE != os.O_RDONLY:
-        _grant_credit(session, handle, file)
-    elif not node.handles and (keeps_pages or standing is None):
+    if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles and (keeps_pages or standing is None):
         keeps_pages |= _push_contents(session, fd, node, status, is_stale=not keeps_pages)
     if session.offers is not None:
         is_large = status.st_size > PUSH_MAX_BYTES
@@ -117,7 +122,10 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int, *, is_borr
             session.ahead += session.offers.version(node, status)
     node.handles += 1
     node.used_fd = fd
-    is_direct = _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node))
+    is_mapped = data_files is not None and data_files.is_mapped(node)
+    file.is_direct = _bypasses_cache(session, file, flags, is_mapped=is_mapped)
+    if flags & os.O_ACCMODE != os.O_RDONLY:
+        _grant_credit(session, handle, file, flags)
     if session.watch is not None:  # the kernel gets pages of a new file from the proxy (see new_files)
         session.watch.opened(node, status, keeps_pages=keeps_pages or bool(flags & os.O_CREAT))
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
@@ -126,13 +134,20 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int, *, is_borr
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors and session.locks is None:
         how |= OpenReply.NOFLUSH  # otherwise any close of the file releases its owner's record locks
     may_lease = keeps_pages and not (session.locks is not None and session.locks.is_held_by_deputy(node.key))
-    if is_direct:
+    if file.is_direct:
         how |= OpenReply.DIRECT_IO
     elif may_lease and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
         how |= OpenReply.NOFLUSH  # a placed job is recalled before a record lock that would need it
         lease, handle = open_leases.grant(node.id, handle, how)
         session.ahead += lease
     return OPEN_OUT.pack(handle, how, 0)
+
+
+def _share(file: ServedFile, description: SharedOffset, flags: int) -> None:
+    if description.next_offset is not None:
+        file.log = description
+    if description.is_contested and (file.log is not None or flags & os.O_APPEND):
+        file.contested = description
 
 
 def _note_reader(session: ServerSession, fd: int, node: Inode, status: os.stat_result, flags: int) -> DataFiles | None:
@@ -197,20 +212,27 @@ def _open_inherited(session: ServerSession, inherited: ServedInheritance, node: 
     session.files[handle] = file = ServedFile(fd, node)
     file.is_inherited = description is not None
     file.job = session.requester if description is None else description.job
-    if description is not None and description.next_offset is not None:
-        file.log = description
+    file.is_direct = True
+    if description is not None:
+        _share(file, description, fcntl.fcntl(fd, fcntl.F_GETFL))
     node.handles += 1
     if flags & os.O_ACCMODE != os.O_RDONLY:
-        _grant_credit(session, handle, file)
+        _grant_credit(session, handle, file, fcntl.fcntl(fd, fcntl.F_GETFL))
     return OPEN_OUT.pack(handle, OpenReply.DIRECT_IO, 0)
 
 
-def _grant_credit(session: ServerSession, handle: int, file: ServedFile) -> None:
+def _grant_credit(session: ServerSession, handle: int, file: ServedFile, flags: int) -> None:
     """Allow write-behind for the next writes, unless the kernel has the file as a second inode that they make stale."""
     if file.node.is_inherited and (named := session.nodes.with_key(file.node.key)) is not None:
         session.ahead += invalidate_attributes(named.id)
     elif session.credits is not None:
-        session.ahead += session.credits.of(handle, file, time.monotonic())
+        most = CREDIT_BYTES if not _meets_other_writers(file, flags) else WHOLE_BYTES if file.is_direct else 0
+        session.ahead += session.credits.of(handle, file, most, time.monotonic())
+
+
+def _meets_other_writers(file: ServedFile, flags: int) -> bool:
+    """Whether the writes of other processes may land between two of its own."""
+    return bool(flags & os.O_APPEND) or file.contested is not None
 
 
 def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
@@ -383,6 +405,9 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
             raise
         written = len(data)
     else:
+        is_divided = may_be_divided(args.offset, args.size, is_direct=file.is_direct)
+        if is_divided and session.can_recall and _meets_other_writers(file, args.flags):
+            raise OSError(NEEDS_HOME, "only at home is it one write")
         how = os.RWF_APPEND if args.flags & os.O_APPEND else 0
         if args.flags & os.O_SYNC == os.O_SYNC:
             how |= os.RWF_SYNC
@@ -392,7 +417,7 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
     note_write(file.node, written)
-    _grant_credit(session, args.fh, file)
+    _grant_credit(session, args.fh, file, args.flags)
     return WRITE_OUT.pack(written)
 
 
@@ -469,6 +494,14 @@ def lseek(session: ServerSession, header: Header, body: memoryview) -> bytes:
         return LSEEK_OUT.pack(own.seek(args.offset, args.whence))
 
 
+def ioctl(session: ServerSession, header: Header, body: memoryview) -> bytes:
+    args = OFFSET_QUESTION_IN.unpack(body)
+    if args.command != OFFSET_QUESTION:
+        raise OSError(errno.ENOTTY, "not a command of MFS")
+    fd = session.file(args.fh).keeper_of_offset(args.offset)
+    return OFFSET_QUESTION_OUT.pack(args.offset if fd is None else os.lseek(fd, 0, os.SEEK_CUR))
+
+
 def copy_file_range(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = COPY_FILE_RANGE_IN.unpack(body)
     source, target = session.file(args.fh_in), session.file(args.fh_out)
@@ -488,5 +521,6 @@ OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.FSYNC: fsync,
     Opcode.FALLOCATE: fallocate,
     Opcode.LSEEK: lseek,
+    Opcode.IOCTL: ioctl,
     Opcode.COPY_FILE_RANGE: copy_file_range,
 }

@@ -93,7 +93,8 @@ class ServerSession:
         self.options = options
         self.close_reports_errors = flush
         self.flush = flush or options.writes_behind or locks is not None
-        self.recalls_for_32_bit = False
+        self.can_recall = False
+        """Whether the proxy holds a request that fails with NEEDS_HOME, and has its job recalled."""
         self.maps_uncached = False
         """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
         self.tags_devices = False

@@ -2,8 +2,8 @@
 
 A *log* is a file that several processes write through one offset, as in `make -j > log`. The host's kernel has its own
 offset, at which the guest would overwrite the others. So a write that continues where the guest's last one ended goes
-through the shared description. FUSE cannot tell write(2) from pwrite(2), so this happens only while the shared offset
-is at the end of the file.
+through the shared description. FUSE cannot tell that from a pwrite(2) at the same offset, which therefore causes a
+recall (see resources/files/shared_offsets).
 
 A *nameless* file, such as those in which GNU parallel and `make -O` collect output, must not be copied to the host. The
 guest opens it by the name that /proc shows, "NAME (deleted)". A *tmpfile* (O_TMPFILE) is not copied even if it is not
@@ -26,6 +26,7 @@ from migrated.linux.syscalls import copy_descriptor, open_same
 
 FILES_MAX: Final = 4096
 NO_LOG: Final = -1
+_OTHER_USERS, _CONTESTED = 1, 2
 _USABLE: Final = 0o600
 _MODE: Final = os.O_ACCMODE | os.O_APPEND
 
@@ -68,6 +69,8 @@ class SharedOffset:
     def __init__(self, fd: int, cell: memoryview) -> None:
         self.fd = fd
         self._cell = cell
+        self.is_contested = False
+        """Whether other processes may use the offset while the guest runs."""
 
     @property
     def next_offset(self) -> int | None:
@@ -104,7 +107,11 @@ class SharedDescription(SharedOffset):
 
     def is_log_with(self, flags: int) -> bool:
         """Whether this is a log whose access mode and O_APPEND match the open(2) `flags`."""
-        return self.next_offset is not None and not (flags ^ fcntl.fcntl(self.fd, fcntl.F_GETFL)) & _MODE
+        return self.next_offset is not None and self.is_opened_with(flags)
+
+    def is_opened_with(self, flags: int) -> bool:
+        """Whether `fd` has the access mode and O_APPEND of `flags`."""
+        return not (flags ^ fcntl.fcntl(self.fd, fcntl.F_GETFL)) & _MODE
 
     def is_called(self, name: bytes) -> bool:
         """In a file server: whether /proc shows the file under `name`. A tmpfile keeps that name after it is linked."""
@@ -121,17 +128,18 @@ class SharedDescriptions:
     def __init__(self) -> None:
         cells = memoryview(mmap.mmap(-1, 3 * 8 * FILES_MAX)).cast("q")
         self._fds, self._offsets = cells[:FILES_MAX], cells[FILES_MAX:-FILES_MAX]  # the shim's descriptors; 0 for none
-        self._has_other_users = cells[-FILES_MAX:]
+        self._users = cells[-FILES_MAX:]
         self._shim_pid = os.getpid()
         self._files: list[SharedDescription] = []
 
     def __iter__(self) -> Iterator[SharedDescription]:
         return iter(self._files)
 
-    def add(self, fd: int, *, has_other_users: bool = False) -> SharedDescription:
+    def add(self, fd: int, *, has_other_users: bool = False, is_contested: bool = False) -> SharedDescription:
         """In the shim: add a description, up to FILES_MAX in all. Takes ownership of `fd`. Raises OSError."""
         index = len(self._files)
-        self._fds[index], self._offsets[index], self._has_other_users[index] = fd, NO_LOG, has_other_users
+        self._fds[index], self._offsets[index] = fd, NO_LOG
+        self._users[index] = _OTHER_USERS * has_other_users | _CONTESTED * is_contested
         self._files.append(SharedDescription(fd, self._offsets[index:]))
         return self._files[index]
 
@@ -148,6 +156,6 @@ class SharedDescriptions:
         """In a file server that is still root: all descriptions, with duplicated descriptors. Raises OSError."""
         used = enumerate(itertools.takewhile(bool, self._fds))
         files = [SharedDescription(copy_descriptor(self._shim_pid, fd), self._offsets[index:]) for index, fd in used]
-        for file, has_other_users in zip(files, self._has_other_users, strict=False):
-            file.has_other_users = bool(has_other_users)
+        for file, users in zip(files, self._users, strict=False):
+            file.has_other_users, file.is_contested = bool(users & _OTHER_USERS), bool(users & _CONTESTED)
         return files

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Collection, Iterator
 from typing import Final
 
 from migrated.core import descriptor_uses as uses
+from migrated.core import offset_uses
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import HOOK_MARK, HOOK_PAGE_OFFSET, INT, decide, is_intercepted
 from migrated.core.syscall_table import POLLS_OPTION, STATS_OPTION, entry_for
@@ -134,9 +135,11 @@ def _count_of(tid: int, fd: int) -> int | None:
 
 
 def _is_intercepted_anyway(call: InterceptedCall) -> bool:
-    """Whether the other kinds expect this call.  The hooks translate the result of their own stat calls."""
+    """Whether the other kinds may expect this call.  The hooks translate the result of their own stat calls."""
     if call.number in STATS and (call.words[5], call.address % PAGE_BYTES) == (HOOK_MARK, HOOK_PAGE_OFFSET):
         return False
+    if call.number in offset_uses.CALLS:
+        return True
     options = [STATS_OPTION, POLLS_OPTION]
     return is_intercepted(decide(entry_for(call.number)[1], call.words, (), options))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 
+from migrated.core.offset_uses import AT_HOME_FROM
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.tree import Survey
 from migrated.resources.files.shared_files import SharedFiles
@@ -23,9 +24,10 @@ def merged_offset(agreed: int, home: int, body: int) -> int:
 def apply_final_offsets(tree: Survey, files: SharedFiles, offsets: dict[str, int]) -> None:
     """Apply the body's final `offsets` to the deputy's files, which other processes at home may share."""
     moved = {
-        entry.fd: (agreed, offsets[str(entry.fd)])
+        entry.fd: (agreed, final)
         for entry in tree.files
-        if offsets.get(str(entry.fd), agreed := files.agreed_offset(entry)) != agreed
+        if (final := offsets.get(str(entry.fd), agreed := files.agreed_offset(entry))) != agreed
+        and final < AT_HOME_FROM
     }
     if not moved:
         return

@@ -5,32 +5,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator, Awaitable, Iterable
+from collections.abc import AsyncIterator
 from functools import partial
 
+from migrated.core import offset_uses
 from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import EPOLL_CTL, FSTATFS, InterceptedCall, answer
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.resources.files.epoll_emulation import epoll_error, watches_mounts
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
+from migrated.resources.files.long_writes import WRITEV, would_be_torn
 from migrated.resources.files.memfd import read_memfds
-from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved, SyncAnswer
+from migrated.resources.files.messages import FilePlan, MemoryFiles
 from migrated.resources.files.msync import write_back
 from migrated.resources.files.shared_offsets import GuestOffsets
-from migrated.resources.files.sync_exchange import GuestExchange
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
-from migrated.wire.messages import Message
 
 
 class GuestFiles(GuestSide):
-    handles = (OffsetMoved, SyncAnswer)
-    syscalls = (FSTATFS, EPOLL_CTL)
+    syscalls = (FSTATFS, EPOLL_CTL, *offset_uses.CALLS)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._offsets = guest.cleanup.enter_context(contextlib.closing(GuestOffsets()))
-        self._exchange = GuestExchange(guest)
+        self._offsets = GuestOffsets(guest, arrival)
         self._file_systems = FstatfsEmulator()
         self.emulators.append(self._file_systems)
         plan = arrival.prepare.section(FilePlan)
@@ -39,24 +37,20 @@ class GuestFiles(GuestSide):
 
     def at_barrier(self, arrival: Arrival) -> None:
         plan = arrival.prepare.section(FilePlan)
-        self._offsets.take(self.guest.body, plan.followed, is_from_home=plan.is_from_home)
-        self.guest.cleanup.enter_context(self._exchange.serving(shares_offsets=bool(self._offsets)))
+        self._offsets.begin(arrival)
         if plan.has_tmpfiles:
             arrival.in_background(partial(asyncio.to_thread, _open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root"))
 
     def resume(self) -> None:
-        self._offsets.release(self.guest.link.post)
+        self._offsets.needless.is_counting = True
         self.guest.link.pause_sync_points(is_paused=False)
 
-    def handle(self, message: Message) -> Awaitable[None] | None:
-        if isinstance(message, SyncAnswer):
-            self._exchange.answered(message)
-            return None
-        assert isinstance(message, OffsetMoved)
-        return self._offsets.apply(message, self.guest.link.post)
-
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.number == FSTATFS:
+        if call.number == WRITEV and would_be_torn(call, self._offsets.log_inodes):
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "write many buffers to a common file")
+        elif call.number in offset_uses.CALLS:
+            return self._offsets.intercept(listener, call)
+        elif call.number == FSTATFS:
             self._file_systems.take(listener, call)
         elif watches_mounts(call):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "watch the mount table")
@@ -66,12 +60,8 @@ class GuestFiles(GuestSide):
             return False
         return True
 
-    def updates(self) -> Iterable[Message]:
-        return self._offsets.changes()
-
     async def frozen(self) -> None:
         self.guest.link.pause_sync_points(is_paused=True)
-        await self._offsets.hold()
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
@@ -83,7 +73,11 @@ class GuestFiles(GuestSide):
         if departure.states is not None:
             memfds = read_memfds(departure.states, departure.room_bytes, departure.attachments, departure.unheld)
             departure.answer.add(MemoryFiles(memfds))
-        yield
+        was_watching, self._offsets.is_watching = self._offsets.is_watching, False
+        try:
+            yield
+        finally:
+            self._offsets.is_watching = was_watching
 
 
 def _open_tmpfiles(root: str) -> None:

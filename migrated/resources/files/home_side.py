@@ -19,31 +19,27 @@ from migrated.resources.files.busy_files import BusyFiles
 from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.kernel_files import KernelFiles
-from migrated.resources.files.messages import FilePlan, OffsetMoved, SyncRequest
+from migrated.resources.files.messages import FilePlan
 from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.returned_writers import ReturnedWriters
 from migrated.resources.files.shared_files import SharedFiles
-from migrated.resources.files.sync_exchange import answer_sync
 from migrated.resources.files.written_files import WrittenFiles
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
+from migrated.wire.messages import BodyEnded, Dumped, Prepare
 
 
 class HomeFiles(HomeSide):
-    handles = (OffsetMoved, SyncRequest)
-
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._files = SharedFiles(home.pid)
         self._kernel = KernelFiles(home.pid)
         self._written = WrittenFiles(home)
         self._busy = BusyFiles(home)
-        self._session: Session | None = None
         self._originals = Originals()
         self._recovered: ReturnedWriters | None = None
         self._names_before: FileNames = set()
@@ -91,8 +87,8 @@ class HomeFiles(HomeSide):
         return {"common": self._files.for_server(), "kernel_files": self._kernel.for_server(), "closed_files": channel}
 
     def describe(self, prepare: Prepare, move: Move) -> None:
+        prepare.add(self._files.offsets.watched)
         if move.source is None:
-            self._files.offsets.read_again()
             prepare.add(self._plan(None))
             self._names_before = self._names(None)
 
@@ -111,20 +107,8 @@ class HomeFiles(HomeSide):
 
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
-        self._session = self._written.session = session
-        self._files.offsets.report_again()
-        session.link.updates = lambda: self._files.offsets.changes() if session is self._session else ()
+        self._written.session = session
         yield
-
-    def handle(self, message: Message, session: Session) -> None:
-        if isinstance(message, SyncRequest):
-            offsets = self._files.offsets
-            answer_sync(
-                self.home, session.link, message, lambda: offsets.unconfirmed() if session is self._session else ()
-            )
-        else:
-            assert isinstance(message, OffsetMoved)
-            self._files.offsets.apply(message)
 
     def resume(self) -> None:
         self._written.close_late()
@@ -175,14 +159,7 @@ class HomeFiles(HomeSide):
         files = self._files
         tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
         file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
-        return FilePlan(
-            tracked,
-            files.offsets.followed,
-            files.has_tmpfiles,
-            file_systems,
-            mount_facts(),
-            is_from_home=dumped is None,
-        )
+        return FilePlan(tracked, files.has_tmpfiles, file_systems, mount_facts())
 
     def _uses(self, source: Session | None) -> list[Use]:
         if source is None:

@@ -1,40 +1,10 @@
-"""The messages and sections of regular files.  Pure."""
+"""The sections of regular files.  Pure."""
 
 from __future__ import annotations
 
 import msgspec
 
-from migrated.wire.messages import Captured, Delivery, Message, Prepare, Section
-
-
-class OffsetMoved(Message, tag="OffsetMoved"):
-    """The sender's offset of the file that was descriptor `fd` at departure.
-
-    `as_told` marks an acknowledgement: the sender has applied the offset that the other side reported.  `serial`:
-    counts home's reports for this file, one of which can overtake another at a sync point; 0 if they are not counted.
-    """
-
-    delivery = Delivery.UPDATE
-    fd: int
-    offset: int
-    as_told: bool = False
-    serial: int = 0
-
-
-class SyncRequest(Message, tag="SyncRequest"):
-    """From the host: the job is at a sync point, and waits for the SyncAnswer with this number."""
-
-    is_effect = False
-    is_observable = True
-    number: int
-
-
-class SyncAnswer(Message, tag="SyncAnswer"):
-    """From home: it has carried out all earlier messages, and has sent its changed offsets."""
-
-    is_effect = False
-    delivery = Delivery.URGENT
-    number: int
+from migrated.wire.messages import Captured, Prepare, Section
 
 
 class MemfdState(msgspec.Struct):
@@ -57,19 +27,26 @@ class MemfdState(msgspec.Struct):
 class FilePlan(Section):
     """What the guest shim needs to know about the tree's files.
 
-    `tracked`: the root's descriptors whose final offset home needs.  `followed`: inode and offset of the descriptors
-    that shared_offsets.py synchronizes.  `file_systems`: the types of home's file systems, by mount point.
-    `mount_facts`: the id and the flags that statvfs(3) reports for the local ones.
+    `tracked`: the root's descriptors whose final offset home needs.  `file_systems`: the types of home's file systems,
+    by mount point.  `mount_facts`: the id and the flags that statvfs(3) reports for the local ones.
     """
 
     carriers = (Prepare,)
     tracked: dict[str, int] = {}
-    followed: dict[int, tuple[int, int]] = {}
     has_tmpfiles: bool = False
     file_systems: dict[str, str] = {}
     mount_facts: dict[str, tuple[int, int]] = {}
-    is_from_home: bool = False
-    """Whether the tree had home's own open files until its dump."""
+
+
+class WatchedOffsets(Section):
+    """The contested offsets (see shared_offsets.py).
+
+    `at_home`: the descriptors that had marks at departure.  `logs`: those of logs, each with their inode numbers.
+    """
+
+    carriers = (Prepare,)
+    at_home: list[int] = []
+    logs: dict[int, list[int]] = {}
 
 
 class MemoryFiles(Section):

@@ -1,4 +1,4 @@
-"""The regular files that a placed job inherits.  Each is taken to be shared with other processes at home.
+"""The regular files that a placed job inherits.
 
 One that is read-only and has a name is opened by that name.  Any other is handed to the file server
 (`migrated.mfs.server.standing.inherited_files`).
@@ -13,25 +13,26 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.undoing import NotUndone
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.server.shared_descriptions import SharedDescription
+from migrated.mfs.server.undo.other_users import with_ancestors
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.resources.files.busy_files import BusyFiles
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.memfd import PREFIX
-from migrated.resources.files.messages import FilePlan, OffsetMoved
-from migrated.resources.files.shared_files import is_like_a_log
+from migrated.resources.files.messages import FilePlan
+from migrated.resources.files.offset_users import holders_in_session, is_contested
+from migrated.resources.files.shared_files import is_appended, is_like_a_log
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placed_home import JobStart, PlacerSide, refusal_of
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.wire.messages import BodyEnded, Message, Prepare
+from migrated.wire.messages import BodyEnded, Prepare
 from omprotocol.reason import Reason
 
 _STDERR = 2
@@ -66,16 +67,10 @@ class PlacerFiles(PlacerSide, HomeFiles):
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
         try:
-            files = self._descriptions(self.home.tree.descriptors)
-            for entry in files:
-                if entry.access != os.O_RDONLY or entry.kind == "deleted":
-                    self._hand_over(entry)
-                    self._busy.add_descriptor(self.home.pid, entry)
-            logs = {self._handed[number].fd for number in self._logs}
-            moving = {entry.fd for entry in files if entry.fd not in logs and not entry.flags & os.O_APPEND}
-            duplicates = self.placement.order.program.duplicates
-            followed = [entry for entry in self.home.tree.files if duplicates.get(entry.fd, entry.fd) in moving]
-            self._files.offsets.take(self.home.pid, followed)
+            for entry in self._descriptions(self.home.tree.descriptors):
+                self._take(entry)
+                if self._files.offsets.is_overfull:
+                    raise refusal_of(entry, "one of too many files whose offsets other processes share")
             yield
         finally:
             if self._handed and self.home.session is not None:  # it has not run there, and must not be delayed
@@ -85,8 +80,8 @@ class PlacerFiles(PlacerSide, HomeFiles):
             self._busy.close()
 
     def describe(self, prepare: Prepare, move: Move) -> None:
-        if followed := self._files.offsets.followed:
-            prepare.add(FilePlan(followed=followed))
+        if (watched := self._files.offsets.watched).at_home or watched.logs:
+            prepare.add(watched)
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
@@ -110,15 +105,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         with super().ending(ended):
             yield
 
-    def can_take_back(self, message: Message) -> bool:
-        return isinstance(message, OffsetMoved)
-
-    def can_supply_again(self, message: Message) -> bool:
-        return isinstance(message, OffsetMoved)
-
     def why_no_restart(self) -> Reason | None:
-        if not self._files.offsets.can_rewind():
-            return WhyLost.VOID_INPUT()
         named = (entry.fd for entry in self.home.tree.descriptors if entry.kind == "file")
         with contextlib.suppress(OSError):  # the process has been killed
             if not all(os.stat(f"/proc/{self.home.pid}/fd/{fd}").st_nlink for fd in named):
@@ -130,7 +117,6 @@ class PlacerFiles(PlacerSide, HomeFiles):
         self.home.session.release_files()
         if self._recovered is not None:
             self._recovered.close()
-        self._files.offsets.rewind()
         self._files.close()
         return {}
 
@@ -147,17 +133,41 @@ class PlacerFiles(PlacerSide, HomeFiles):
         """The held process keeps its files, so running this one would recall the job (busy_files.py)."""
         return entry.kind == "file" and bool(stat_cached(f"/proc/{self.home.pid}/fd/{entry.fd}").st_mode & 0o111)
 
-    def _hand_over(self, entry: Descriptor) -> None:
+    def _take(self, entry: Descriptor) -> None:
+        program, offsets = self.placement.order.program, self._files.offsets
+        same = [one for one in self.home.tree.descriptors if program.duplicates.get(one.fd, one.fd) == entry.fd]
+        is_appended_log = any(map(is_appended, same))
+        contested = is_appended_log or self._is_contested(entry)  # the first spares the jobs of make a search
+        offset = None
+        if entry.access != os.O_RDONLY or entry.kind == "deleted":
+            offset = self._hand_over(entry, is_contested=contested)
+            self._busy.add_descriptor(self.home.pid, entry)
+        is_log = is_appended_log or offset is not None
+        for one in same if contested else ():
+            if is_log:
+                offsets.watch_log(one)
+            else:
+                offset = offsets.keep(self.home.pid, one.fd)
+        if offset is not None:
+            descriptors = [replace(one, position=offset) if one.fd == entry.fd else one for one in program.descriptors]
+            self.placement.order.program = replace(program, descriptors=descriptors)
+
+    def _is_contested(self, entry: Descriptor) -> bool:
+        if entry.flags & os.O_PATH:
+            return False
+        ancestors = with_ancestors([self.home.pid])
+        return is_contested(holders_in_session(self.home.pid, entry.fd, ancestors), ancestors)
+
+    def _hand_over(self, entry: Descriptor, *, is_contested: bool) -> int | None:
+        """Returns the offset at which the body continues the file, if it is a log."""
         order, server = self.placement.order, self.placement.files
         file = self._files.add(copy_descriptor(self.home.pid, entry.fd))
         is_log = is_like_a_log(entry) and file.is_at_end()
-        order.inherited[entry.fd] = number = server.add(file.fd, is_log=is_log, job=order.job)
-        self._handed[number], self._copies[number] = entry, file.fd
+        number = server.add(file.fd, is_log=is_log, is_contested=is_contested, job=order.job)
+        order.inherited[entry.fd], self._handed[number], self._copies[number] = number, entry, file.fd
         if (offset := server.next_offset(number)) is not None:
             self._logs[number], file.next_offset = file, offset
-        there = replace(entry, position=entry.position if offset is None else offset)
-        descriptors = [there if one.fd == entry.fd else one for one in order.program.descriptors]
-        order.program = replace(order.program, descriptors=descriptors)
+        return offset
 
     def _handed_as(self, link: str) -> Descriptor | None:
         """The file behind a link of the body, with the name that it has at home now."""

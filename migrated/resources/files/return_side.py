@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.offset_uses import AT_HOME_FROM
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.file_locks import read_file_locks
 from migrated.inplace.confinement import CHANGED_ROOT
@@ -64,6 +65,7 @@ class ReturningFiles(ReturnSide):
         self._injected = InjectedFiles(self.home.user, held, memfds)
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)
+            self._shared.offsets.give_back(process)
             self._keep_home_offsets(process)
             process.injected |= self._kernel.to_inject(process.files)
             state = process.state
@@ -142,7 +144,10 @@ class ReturningFiles(ReturnSide):
         here = {entry.fd: entry for entry in process.present}
         for file in process.state.files:
             before, after = departed.get(file.fd), here.get(file.fd)
-            if before is None or after is None:
+            if before is None or after is None or file.is_parted or file.offset >= AT_HOME_FROM:
+                continue
+            if before.flags & os.O_APPEND and not self._shared.offsets.has(before.inode):
+                file.keeps_offset = False  # only the job's own appends have moved it at home
                 continue
             is_shared_alias = is_alias(file.link) and file.inode == after.inode and str(file.fd) in self._shared.tracked
             if file.link == after.target or is_shared_alias:

@@ -9,9 +9,12 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.offset_uses import OFFSETS_MAX
 from migrated.deputy.file_locks import read_file_locks
 from migrated.images.ghost_files import without_ghost
 from migrated.images.open_files import DumpedFile, merge_descriptions, regular_files, with_path
@@ -28,6 +31,7 @@ from migrated.ptrace.fd_state import is_same_open_file
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.files.deleted import files_kept_at_home
 from migrated.resources.files.memfd import PREFIX
+from migrated.resources.files.offset_users import is_contested
 from migrated.resources.files.shared_offsets import HomeOffsets
 from omprotocol.errors import MosixError
 
@@ -57,12 +61,15 @@ class SharedFiles(SharedDescriptions):
         files = [(one.facts.pid, entry) for one in found.all_processes for entry in one.descriptors]
         wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
         pids = {one.facts.pid for one in found.all_processes}
-        others = _other_holders(pids, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
+        regular = [(one.facts.pid, entry) for one in found.all_processes for entry in one.files]
+        others = _other_holders(pids, {entry.target for _, entry in wanted + regular})
+        ancestors = with_ancestors([self._pid]) if others else set()  # a shell keeps its script's output open
 
-        def is_shared(pid: int, entry: Descriptor) -> bool:
-            return any(is_same_open_file((pid, entry.fd), other) for other in others.get(entry.target, ()))
+        def sharers(pid: int, entry: Descriptor) -> Iterator[int]:
+            return (other[0] for other in others.get(entry.target, ()) if is_same_open_file((pid, entry.fd), other))
 
-        self.tracked = {str(entry.fd): entry.fd for entry in found.files if is_shared(self._pid, entry)}
+        contested = [(pid, entry) for pid, entry in regular if is_contested(sharers(pid, entry), ancestors)]
+        self.tracked = {str(entry.fd): entry.fd for entry in found.files if any(sharers(self._pid, entry))}
         # Compare inodes, not names: every rank of an MPI job has its own deleted /dev/shm/open_mpi.0000.
         theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
         wanted.sort(key=lambda held: is_like_a_log(held[1]))  # the last descriptor of each file wins
@@ -71,19 +78,25 @@ class SharedFiles(SharedDescriptions):
             raise self._refusal(f"more than {FILES_MAX} files")
         deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
         locks = {(pid, lock.fd) for pid in pids for lock in read_file_locks(pid)} if shared_by_key or deleted else set()
-        waiting = with_ancestors([self._pid]) if shared_by_key else set()  # a shell keeps its script's output open
         for pid, entry in shared_by_key.values():
-            is_used = any(holder not in waiting for holder, _ in others.get(entry.target, ()))
-            if is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
-                file = self.add(copy_descriptor(pid, entry.fd), has_other_users=is_used)
-                file.next_offset = entry.position if file.is_at_end() else None
+            is_used = any(holder not in ancestors for holder, _ in others.get(entry.target, ()))
+            is_contested_log = (pid, entry) in contested
+            is_served = is_like_a_log(entry) or (is_contested_log and is_appended(entry))
+            if is_served and any(sharers(pid, entry)) and _is_plain(pid, entry, files, locks):
+                file = self.add(copy_descriptor(pid, entry.fd), has_other_users=is_used, is_contested=is_contested_log)
+                file.next_offset = entry.position if is_like_a_log(entry) and file.is_at_end() else None
             else:  # a duplicate would keep the locks after the tree has closed the file
                 self.add(os.open(_link(entry.fd, pid), os.O_PATH), has_other_users=is_used)
         self._taken = len(self._files)
         for key in self._staying(deleted, {identity(_link(fd, pid)) for pid, fd in locks}, user):
             self.add(os.open(deleted[key], os.O_PATH))
-        shared = [entry for entry in found.files if str(entry.fd) in self.tracked and not entry.flags & os.O_APPEND]
-        self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
+        for pid, entry in contested:
+            if is_appended(entry) or self._log_of(entry) is not None:
+                self.offsets.watch_log(entry)
+            else:
+                self.offsets.keep(pid, entry.fd)
+        if self.offsets.is_overfull:
+            raise self._refusal(f"the offsets of more than {OFFSETS_MAX} descriptors")
 
     def reselect_deleted(self, server: int, user: Credentials) -> None:
         """Choose again which unshared deleted files stay at home.  `server` is the PID of the tree's file server."""
@@ -124,7 +137,8 @@ class SharedFiles(SharedDescriptions):
         self.offsets.close()
 
     def rewrite_paths_from_home(self, images: Images) -> Images:
-        """Like `rewrite_paths`, for a tree that leaves home.  Also records the dumped offsets of shared logs."""
+        """Like `rewrite_paths`, for a tree that leaves home.  Also records or marks its shared offsets."""
+        images = self.offsets.with_marks(images)
         if not self._files:
             return images
         images = self.rewrite_paths(images)
@@ -165,7 +179,7 @@ class SharedFiles(SharedDescriptions):
     def agreed_offset(self, entry: Descriptor) -> int:
         """The offset of a surveyed file, including the body's changes as far as home knows them."""
         log = self._log_of(entry)
-        return self.offsets.agreed(entry) if log is None else log.next_offset or 0
+        return entry.position if log is None else log.next_offset or 0
 
     def _log_of(self, entry: Descriptor) -> SharedDescription | None:
         key = entry.device, entry.inode
@@ -198,6 +212,11 @@ def is_like_a_log(entry: Descriptor) -> bool:
     """Whether the file is probably written sequentially: it is write-only, or is standard output or error."""
     mode = entry.flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT)
     return mode == os.O_WRONLY or (mode == os.O_RDWR and entry.fd in _OUTPUTS)
+
+
+def is_appended(entry: Descriptor) -> bool:
+    """The same for a file with O_APPEND."""
+    return bool(entry.flags & os.O_APPEND) and is_like_a_log(replace(entry, flags=entry.flags & ~os.O_APPEND))
 
 
 def _is_plain(pid: int, entry: Descriptor, files: list[tuple[int, Descriptor]], locks: set[tuple[int, int]]) -> bool:

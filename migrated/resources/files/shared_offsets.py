@@ -1,215 +1,160 @@
-"""Synchronizes file offsets that a body and processes at home use in turns, as parent and child do after a fork.
+"""The offsets that a tree shares with processes at home that may use them meanwhile.  These are *contested*.
 
-Each kernel has its own offset.  Processes that take turns must notify each other, so a changed offset is sent ahead of
-every message that a program can observe, and at every sync point (see sync_exchange).  If both sides move an offset
-with neither in between, it is no longer synchronized: a seek by the shim would disturb theirs.  For logs, see
-migrated.mfs.server.shared_descriptions.
+Such an offset stays at home.  The body has the file with a mark for an offset, and is recalled before a call that would
+use it (see core/offset_uses).  It may still map the file, or read and write at given positions.
 
-A file counts as a log if it is open write-only or as standard output or error, its offset is at the end, and it is not
-locked.
+The file server carries out the writes to a contested log (see migrated.mfs.server.shared_descriptions), and tells the
+hooks its offset.  Any other seek in it, and a write at a given position, cause a recall.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable
 
+from migrated.core import offset_uses as uses
+from migrated.core.recall import Cause
+from migrated.core.syscall_filter import watching_offsets
+from migrated.core.syscall_rules import HOOK_PAGE_OFFSET
+from migrated.core.x86 import PAGE_BYTES, Call
+from migrated.images.open_files import opened_files, with_positions
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import file_position
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.fds import Descriptor
+from migrated.probe.fds import Descriptor, open_flags
+from migrated.probe.maps import read_status
 from migrated.ptrace.fd_state import is_same_open_file
-from migrated.resources.files.messages import OffsetMoved
-from omprotocol.timeouts import scaled
+from migrated.ptrace.process_state import OpenFile
+from migrated.relay.needless_calls import NeedlessCalls
+from migrated.resources.files.messages import WatchedOffsets
+from migrated.resources.interface.guest_side import Arrival, Guest
+from migrated.resources.interface.return_side import ProcessReturn
 
-_SYNCED_MAX = 16
-"""Each synchronized offset adds about 15 microseconds to every observable message."""
-_SEEK_TIMEOUT_S = scaled(2.0)
-"""A seek waits for a read or write in progress, and all later messages wait for the seek."""
-
-
-@dataclass
-class _SyncedOffset:
-    """One synchronized offset.  `fd` is the shim's duplicate; `told` is the last offset known to the other side."""
-
-    fd: int
-    told: int
-    serial: int = 0
-    is_contested: bool = False
-    is_seeking: bool = False
-
-    def offset(self) -> int:
-        """The current offset, from /proc: lseek(2) would wait for a read in progress."""
-        return file_position("self", self.fd)
-
-    def follow(self, offset: int) -> bool:
-        """Seek to the other side's offset, unless this side has moved too.  Returns whether it did."""
-        if not self.is_contested and self.offset() == self.told:
-            with contextlib.suppress(OSError, OverflowError):  # invalid offset
-                self.told = os.lseek(self.fd, offset, os.SEEK_SET)
-                return True
-        self.is_contested = True
-        return False
+_OUTPUTS = (1, 2)
 
 
-class _Offsets:
-    def __init__(self) -> None:
-        self._files: dict[int, _SyncedOffset] = {}
-
-    def changes(self) -> Iterator[OffsetMoved]:
-        """The changed offsets, to be sent before this side's next observable message."""
-        for number, file in self._files.items():
-            if not (file.is_contested or file.is_seeking) and (offset := file.offset()) != file.told:
-                file.told = offset
-                yield self._report(number, file)
-
-    def _report(self, number: int, file: _SyncedOffset) -> OffsetMoved:
-        return OffsetMoved(number, file.told)
-
-    def close(self) -> None:
-        """Stop synchronizing and close the duplicates.  Idempotent."""
-        while self._files:
-            with contextlib.suppress(OSError):  # its file system is gone
-                os.close(self._files.popitem()[1].fd)
-
-
-class HomeOffsets(_Offsets):
-    """Home's side.  Each open file is identified by the first of the root's descriptors for it."""
+class HomeOffsets:
+    """Home's side.  The methods that take descriptors or images can raise OSError and ValueError."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self._first: dict[int, int] = {}
-        self._body_offsets: dict[int, int] = {}
-        self._before_body: dict[int, int] = {}
-        """For each offset that has followed the body, where it was until then."""
-        self._is_interleaved = False
-        """Whether a process at home has moved such an offset between two moves of the body."""
-
-    def take(self, pid: int, shared: list[Descriptor]) -> None:
-        """Start synchronizing these descriptors of a frozen process.  Raises OSError."""
-        self._first, self._body_offsets, self._before_body = {}, {}, {}
-        for entry in shared:
-            twins = (number for number in self._files if is_same_open_file((pid, number), (pid, entry.fd)))
-            self._first[entry.fd] = next(twins, entry.fd)
-            if self._first[entry.fd] == entry.fd and len(self._files) < _SYNCED_MAX:
-                self._files[entry.fd] = _SyncedOffset(copy_descriptor(pid, entry.fd), entry.position)
-                self._body_offsets[entry.fd] = entry.position
-
-    def read_again(self) -> None:
-        """Before the first body is made: processes at home may have moved the offsets since the survey.
-
-        The body starts with a copy of the input that waits in its pipes, which may tell it of such a move.
-        """
-        for number, file in self._files.items():
-            file.told = self._body_offsets[number] = file.offset()
+        self._copies: dict[int, int] = {}
+        """By mark: the shim's duplicate.  A child that is forked away has no deputy to keep the file."""
+        self._marks: dict[tuple[int, int], int] = {}
+        """By PID and descriptor."""
+        self._logs: dict[int, list[int]] = {}
 
     @property
-    def followed(self) -> dict[int, tuple[int, int]]:
-        """The offsets that a guest shim is to synchronize: descriptor -> inode number and agreed offset."""
-        return {number: (os.stat(file.fd).st_ino, self._body_offsets[number]) for number, file in self._files.items()}
+    def watched(self) -> WatchedOffsets:
+        """What the guest shim is to watch."""
+        return WatchedOffsets(sorted({fd for _, fd in self._marks}), self._logs)
 
-    def report_again(self) -> None:
-        """A new host has only the acknowledged offsets, so that `changes` must repeat any later report."""
-        for number, file in self._files.items():
-            file.told = self._body_offsets[number]
+    @property
+    def is_overfull(self) -> bool:
+        """Whether that is more than a jail can watch."""
+        return len(self.watched.at_home) + len(self._logs) > uses.OFFSETS_MAX
 
-    def unconfirmed(self) -> list[OffsetMoved]:
-        """Like `changes`, with the earlier reports that the host has not acknowledged."""
-        changed = {moved.fd: moved for moved in self.changes()}
-        return [
-            changed.get(number) or OffsetMoved(number, file.told, serial=file.serial)
-            for number, file in self._files.items()
-            if number in changed or not (file.is_contested or file.told == self._body_offsets[number])
-        ]
+    def keep(self, pid: int, fd: int) -> int:
+        """Keep the offset of this descriptor at home.  Returns its mark."""
+        twins = (mark for mark, copy in self._copies.items() if is_same_open_file((pid, fd), (os.getpid(), copy)))
+        mark = self._marks[pid, fd] = next(twins, uses.AT_HOME_FROM + len(self._copies))
+        if mark not in self._copies:
+            self._copies[mark] = copy_descriptor(pid, fd)
+        return mark
 
-    def _report(self, number: int, file: _SyncedOffset) -> OffsetMoved:
-        file.serial += 1
-        return OffsetMoved(number, file.told, serial=file.serial)
+    def watch_log(self, entry: Descriptor) -> None:
+        """Add a descriptor of a contested log."""
+        self._logs.setdefault(entry.fd, []).append(entry.inode)
 
-    def agreed(self, entry: Descriptor) -> int:
-        """The last offset that home and the body both had."""
-        return self._body_offsets.get(self._first.get(entry.fd, -1), entry.position)
+    def has(self, inode: int) -> bool:
+        """Whether an offset of this file is contested."""
+        is_log = any(inode in inodes for inodes in self._logs.values())
+        return is_log or any(os.stat(copy).st_ino == inode for copy in self._copies.values())
 
-    def apply(self, moved: OffsetMoved) -> None:
-        """Apply an offset that the guest shim has reported."""
-        if (file := self._files.get(moved.fd)) is None:
-            return
-        file.is_contested |= not moved.as_told and file.told != self._body_offsets[moved.fd]  # the two reports crossed
-        if not moved.as_told:
-            self._before_body.setdefault(moved.fd, file.told)
-        elif moved.fd in self._before_body:
-            self._is_interleaved = True
-        if moved.as_told or file.follow(moved.offset):
-            self._body_offsets[moved.fd] = moved.offset
+    def with_marks(self, images: dict[str, bytes]) -> dict[str, bytes]:
+        """The images of a tree that leaves home, with the marks in place of its contested offsets."""
+        files = [(pid, file) for pid, files in opened_files(images).items() for file in files] if self._marks else []
+        marks = {file.description: self._marks[pid, file.fd] for pid, file in files if (pid, file.fd) in self._marks}
+        return with_positions(images, marks)
 
-    def can_rewind(self) -> bool:
-        """Whether no process at home has moved an offset since the body first did."""
-        return not self._is_interleaved and all(
-            not self._files[number].is_contested and self._files[number].offset() == self._body_offsets[number]
-            for number in self._before_body
-        )
+    def give_back(self, process: ProcessReturn) -> None:
+        """In a restore in place: a descriptor with a mark gets its open file, and one without must not keep it."""
+        own = {file.fd for file in process.files}
+        for file in process.state.files if self._copies else ():
+            if (copy := self._copies.get(file.offset)) is None:
+                is_from_host = file.kind == "file" and not file.keeps_offset  # a first point is taken at home
+                file.is_parted |= is_from_host and _is_among(process, file, self._copies.values())
+                continue
+            file.keeps_offset, file.is_parted = True, False
+            if file.fd in own and not _is_among(process, file, [copy]):
+                process.injected[file.fd] = copy
 
-    def rewind(self) -> None:
-        """After `can_rewind`: take back the body's moves.  Raises OSError."""
-        for number, offset in self._before_body.items():
-            os.lseek(self._files[number].fd, offset, os.SEEK_SET)
+    def close(self) -> None:
+        """Close the duplicates.  Idempotent."""
+        self._marks, self._logs = {}, {}
+        while self._copies:
+            with contextlib.suppress(OSError):  # its file system is gone
+                os.close(self._copies.popitem()[1])
 
 
-class GuestOffsets(_Offsets):
-    """The host's side.  Close it only after the guest's MFS mount has ended, or closing waits for home."""
+def _is_among(process: ProcessReturn, file: OpenFile, copies: Iterable[int]) -> bool:
+    """Whether the deputy has one of these open files at the number of `file`."""
+    return any(is_same_open_file((process.state.pid, file.fd), (os.getpid(), copy)) for copy in copies)
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._seeking = asyncio.Lock()
-        self._held: dict[int, int] | None = None
-        """Between `hold` and `release`: the offsets that home has reported."""
 
-    def take(self, pid: int, followed: Mapping[int, tuple[int, int]], *, is_from_home: bool = False) -> None:
-        """Start synchronizing those of `followed` that the restored body still has open.  Raises OSError.
+class GuestOffsets:
+    """The host's side.  Set `is_watching` while the tree's own code runs: CRIU's calls are intercepted too."""
 
-        Processes at home may have moved an offset between the survey and the dump.  That was no move of the body.
-        """
-        for number, (inode, agreed) in followed.items():
-            with contextlib.suppress(FileNotFoundError):
-                if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == inode:
-                    self._files[number] = _SyncedOffset(copy_descriptor(pid, number), agreed)
-                    if is_from_home:
-                        os.lseek(self._files[number].fd, agreed, os.SEEK_SET)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        self._guest = guest
+        self._watched = watched = arrival.prepare.section(WatchedOffsets)
+        arrival.needs.offset_watch = watching_offsets(watched.at_home, list(watched.logs))
+        self.log_inodes = {inode for inodes in watched.logs.values() for inode in inodes}
+        self.needless = NeedlessCalls()
+        self.is_watching = False
 
-    def __bool__(self) -> bool:
-        return bool(self._files)
+    def begin(self, arrival: Arrival) -> None:
+        """At the post-restore barrier.  Raises ValueError."""
+        if self._watched.at_home and arrival.is_confined:
+            raise ValueError("the shared offsets of a process with a seccomp filter cannot be watched")
+        self.is_watching = bool(arrival.needs.offset_watch)
 
-    async def apply(self, moved: OffsetMoved, post: Callable[[OffsetMoved], None]) -> None:
-        """Apply an offset that home has reported, and acknowledge it if the seek was done."""
-        if (file := self._files.get(moved.fd)) is None or 0 < moved.serial <= file.serial:
-            return
-        file.serial = moved.serial
-        if self._held is not None:
-            self._held[moved.fd] = moved.offset
-            return
-        async with self._seeking:
-            file.is_seeking = True
-            try:
-                async with asyncio.timeout(_SEEK_TIMEOUT_S):
-                    if await asyncio.to_thread(file.follow, moved.offset):
-                        post(OffsetMoved(moved.fd, moved.offset, as_told=True))
-            except TimeoutError:  # the body uses the offset at the same time
-                file.is_contested = True
-            file.is_seeking = False
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        """Returns whether the call is held for a recall.  Raises ProcessGone."""
+        recall = self._examine(call) if self.is_watching else None
+        if recall is None or int(read_status(call.tid)["Tgid"]) not in self._guest.jail.pids():
+            return False
+        self._guest.recall(listener, call, *recall)
+        return True
 
-    async def hold(self) -> None:
-        """Leave the offsets of the frozen body as they are, so that its saved state has the last acknowledged ones."""
-        if self._held is None:
-            self._held = {}
-        async with self._seeking:
-            pass
+    def _examine(self, call: InterceptedCall) -> tuple[Cause, str] | None:
+        numbers = [call.integer(position) for position, calls in uses.BY_ARGUMENT.items() if call.number in calls]
+        if call.integer(1) in uses.BY_COMMAND.get(call.number, ()):
+            numbers.append(call.integer(0))
+        reused = []
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it is not open, which the kernel reports
+            for fd in filter(self._watched.at_home.__contains__, numbers):
+                if file_position(call.tid, fd) >= uses.AT_HOME_FROM:
+                    return _for_use(call, fd)
+                reused.append(fd)
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if call.number in uses.ON_LOGS and (inodes := self._watched.logs.get(fd := call.integer(0))):
+                if stat_cached(f"/proc/{call.tid}/fd/{fd}").st_ino in inodes:
+                    return None if _is_answered_by_hooks(call) else _for_use(call, fd)
+                reused += [fd] * (call.number != Call.LSEEK)  # the hooks repeat that after a signal
+        if reused and self.needless.needs_precaution(read_status(call.tid)):
+            return Cause.PRECAUTION, f"reuse the number {reused[0]} of a descriptor whose offset had stayed at home"
+        return None
 
-    def release(self, post: Callable[[OffsetMoved], None]) -> None:
-        """The body stays, and is still frozen: apply what home has reported since `hold`."""
-        held, self._held = self._held or {}, None
-        for number, offset in held.items():
-            if self._files[number].follow(offset):
-                post(OffsetMoved(number, offset, as_told=True))
+
+def _for_use(call: InterceptedCall, fd: int) -> tuple[Cause, str]:
+    return Cause.NAMESPACE, f"use an offset that another process shares ({os.readlink(f'/proc/{call.tid}/fd/{fd}')})"
+
+
+def _is_answered_by_hooks(call: InterceptedCall) -> bool:
+    """Whether the hooks read the offset of a log, which they then correct (see translate.c)."""
+    is_read = call.number == Call.LSEEK and (call.words[1], call.integer(2)) == (0, os.SEEK_CUR)
+    if not is_read or call.address % PAGE_BYTES != HOOK_PAGE_OFFSET:
+        return False
+    return call.integer(0) in _OUTPUTS or bool(open_flags(call.tid, call.integer(0)) & os.O_APPEND)

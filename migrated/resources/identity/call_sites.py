@@ -23,13 +23,13 @@ def _numbers(names: str) -> frozenset[int]:
 
 RT_SIGRETURN: Final = 15
 (_CONNECT,) = _numbers("connect")
-REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|mmap|f?access(at2?)?|readlink(at)?|chdir")})
+REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|lseek|mmap|f?access(at2?)?|readlink(at)?|chdir")})
 """The calls that translate.c makes in place of the library."""
 OPENS: Final = _numbers("open(at)?|execve")
 """The calls whose result translate.c examines, since it may be the jail's."""
 MAY_BLOCK: Final = _numbers(
     r"open(at2?)?|creat|ioctl|fcntl|flock|connect|send(to|m?msg)|sem(timed)?op|msg(snd|rcv)|mq_timed.*"
-    r"|io_.*(getevents|enter)|futex_wait|syslog|request_key|execve"
+    r"|writev|io_.*(getevents|enter)|futex_wait|syslog|request_key|execve"
 )
 """The calls that can fail with EINTR at home too.  translate.c decides whether to repeat them."""
 _NEED_LIBRARY_FRAME: Final = _numbers("tg?kill")

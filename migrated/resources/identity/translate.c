@@ -1,6 +1,6 @@
 /* Runs inside a process. It gives each file the identity that it has at home, in place of the stat(2) system calls, and
  * repeats the calls that have failed with EINTR only because they were intercepted. It also applies the flags of home's
- * mounts, and has the guest shim examine the lookups that no mount in the jail can cover.
+ * mounts, corrects the offsets of logs, and has the guest shim examine the lookups that no mount in the jail can cover.
  *
  * Freestanding and position independent. call_hooks.py redirects the calls here and writes the table, which is empty at
  * home. `translate` does what Identities.at_home in core/devices.py does. The code takes no lock and preserves the
@@ -11,6 +11,7 @@
 
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
+enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, STDERR = 2, O_APPEND = 02000 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
@@ -26,6 +27,7 @@ enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devi
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
 #define KERNEL_DIRECTORY "/.openmosix-kernel/"                /* as in core/fuse_root.py */
 #define QUESTION_FLAGS 0x6F4D3F3F                             /* as in core/syscall_rules.py */
+#define OFFSET_QUESTION 0xC0086F4D                            /* as in core/syscall_rules.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
 typedef unsigned long word;
@@ -144,6 +146,7 @@ static int is_prompt(const struct registers *asked) {
     if (number == CREAT) return opens_promptly(AT_FDCWD, asked->rdi, O_WRONLY);
     if (number == OPENAT) return opens_promptly(asked->rdi, asked->rsi, asked->rdx);
     if (number == SENDMSG) return sends_promptly(asked->rdi, asked->rdx);
+    if (number == WRITEV) return sends_promptly(asked->rdi, 0);
     if (number == SENDTO || number == SENDMMSG) return sends_promptly(asked->rdi, asked->r10);
     if (number == IOCTL && command == TIOCSPGRP) return !catches(SIGTTOU);
     if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY || command == TIOCNOTTY;
@@ -330,8 +333,21 @@ static long access_as_at_home(const struct registers *asked) {
     return flags & ST_NOEXEC ? -EACCES : flags ? -EROFS : 0;
 }
 
+/* A host's kernel knows neither where an append has landed, nor what others have written to a shared standard output. */
+static long seek_as_at_home(const struct registers *asked) {
+    long here, at_home;
+    int fd = asked->rdi;
+    if (table.count && (int)asked->rdx == SEEK_CUR && ((fd && fd <= STDERR) || promptly(FCNTL, fd, F_GETFL, 0) & O_APPEND)) {
+        at_home = here = promptly(LSEEK, fd, 0, SEEK_CUR);
+        if (here >= 0 && !promptly(IOCTL, fd, OFFSET_QUESTION, (long)&at_home) && at_home != here)
+            return asked->rsi ? promptly(LSEEK, fd, at_home + asked->rsi, SEEK_SET) : at_home;
+    }
+    return promptly(LSEEK, fd, asked->rsi, asked->rdx);
+}
+
 __attribute__((used)) static long call_as_at_home(const struct registers *asked) {
     long number = asked->rax;
+    if (number == LSEEK) return seek_as_at_home(asked);
     int maps_code = number == MMAP && asked->rdx & PROT_EXEC && !(asked->r10 & MAP_ANONYMOUS);
     if (maps_code && table.count && mount_flags(asked->r8, ST_NOEXEC)) return -EPERM;
     long result = translated_call(asked);

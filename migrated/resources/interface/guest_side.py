@@ -232,7 +232,7 @@ class GuestSide:
         """In a thread: correct the fields after the name that a process of this machine reads in its /proc/PID/stat."""
 
     def updates(self) -> Iterable[Message]:
-        """Messages, such as changed file offsets, to send home before the next one that a program there can observe."""
+        """Messages to send home before the next one that a program there can observe."""
         return ()
 
     # Leaving, in this order.  Contexts are entered in the order of the kinds, and left in reverse.

@@ -129,24 +129,6 @@ CASES = {
         "os.mkdir(name := '/dev/shm/PID'), os.utime(name, (1 << 40, 0))",
         "os.stat(name).st_atime == 1 << 40",
     ],
-    "log-offset": [
-        "parent share(os.open(path, os.O_WRONLY | os.O_CREAT))",
-        "os.write(9, b'a')",
-        "os.write(9, b'b')",
-        python("os.write(copy(PARENT, 9), b'home')"),
-        "os.write(9, b'c') and os.lseek(9, 0, os.SEEK_CUR) == 7",
-    ],
-    "shared-offset": [
-        "parent share(os.open('/tmp/recalled.py', 0))",
-        "0",
-        python(
-            "(fd := copy(PARENT, 9)) and (os.fork() or (os.close(1), os.close(2), "
-            "[time.sleep(0.1) for _ in iter(lambda: os.path.exists(path), True)], os.read(fd, 1), os.rmdir(path)))"
-        ),
-        "os.read(9, 2), os.mkdir(path), [time.sleep(0.1) for _ in iter(lambda: os.path.exists(path), False)], "
-        "(offset := os.lseek(9, 0, os.SEEK_CUR))",
-        "offset == 3",
-    ],
     "lock-holder": [
         "0",
         "fcntl.lockf(os.open(path, os.O_CREAT | os.O_RDWR), fcntl.LOCK_EX, 1, 1 << 30)",  # SQLite's pending byte
@@ -436,24 +418,6 @@ def library_store(trial):
                 return trial.step("os.pread(fd, 1, 4)[0]") == str(memory[4])
 
             return trial.always(is_seen)
-
-
-@case("divided-line")
-def divided_line(trial):
-    trial.path.touch()
-    trial.path.chmod(0o666)
-    trial.move()
-    trial.step("os.open(path, os.O_RDONLY), (fd := os.open(path, os.O_WRONLY | os.O_APPEND))")
-
-    def are_whole(number):
-        os.truncate(trial.path, 0)
-        with ThreadPoolExecutor(1) as thread, trial.path.open("ab", buffering=0) as file:
-            writing = thread.submit(trial.step, "[os.write(fd, b'a' * 3000 + b'\\n') for _ in range(50)][0]")
-            while not writing.done():
-                file.write(b"\n")
-        return set(trial.path.read_bytes().split()) == {b"a" * 3000}
-
-    return trial.always(are_whole)
 
 
 @case("empty-packet")

@@ -16,14 +16,14 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 COUNT = """
-import itertools, os, sys, time
+import contextlib, itertools, os, sys, time
 name, path = sys.argv[1], sys.argv[2:]
 inputs = [open(__file__) for _ in range(50)]  # to close such a file shows nothing, so the lines stay held
 for number in itertools.count():
     if inputs and number % 5 == 0:
         inputs.pop().close()
-    with open(path[0], "a") if path else open(1, "w", closefd=False) as log:
-        print(name, number, file=log)
+    with open(path[0], "a") if path else contextlib.nullcontext(sys.stdout) as log:
+        log.write(f"{name} {number}\\n"), log.flush()
     if os.path.exists("/tmp/stop/now"):
         break
     time.sleep(0.02)

@@ -17,7 +17,7 @@ from tests.support.tiers import slow
 
 SEED = int(os.environ.get("OPENMOSIX_ORDER_SEED", "1"))
 FIXED_GAMES = [
-    Game("semaphore", "home and moved", "ext4", ("guest shim's threads",)),  # a grant overtakes an offset
+    Game("semaphore", "home and moved", "ext4", ("guest shim's threads",)),
     Game("semaphore", "home and placed", "ext4", ("file server",)),  # the player opens it on its host
     Game("mkdir", "home and placed", "ext4", ("invalidations",) * 2),  # a reply overtakes the expiry of a name
     Game("pipe", "home and placed", "ext4", ("crossing checks",) * 2),  # the kernel ignores a new size
@@ -25,7 +25,6 @@ FIXED_GAMES = [
     Game("flag file", "home and moved", "ext4", ("crossing checks + invalidations",) * 24),  # a read overtakes a drop
 ]
 KNOWN_DIFFERENCES = {
-    ("flag file", "inherited offset"),
     ("flag file", "end of an open file"),
 }
 """The cells under "Order" in docs/differences.md.  They are races, so they are not always wrong."""

@@ -37,7 +37,7 @@ class Credits:
             if not handles:
                 del self._inherited[file.node.key]
 
-    def of(self, handle: int, file: ServedFile, now: float) -> bytes:
+    def of(self, handle: int, file: ServedFile, size_bytes: int, now: float) -> bytes:
         """Build the credit message for `file`. Empty if its disk or a quota is nearly full."""
         status = os.fstat(file.fd)
         disk = status.st_dev, status.st_uid, status.st_gid
@@ -47,4 +47,4 @@ class Credits:
             self._disks[disk] = now, is_roomy
         if file.node.is_inherited:
             self._inherited.setdefault(file.node.key, set()).add(handle)
-        return notification(Extension.CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if is_roomy else b""
+        return notification(Extension.CREDIT, CREDIT_BODY.pack(handle, size_bytes)) if is_roomy else b""

@@ -21,8 +21,11 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.shared_descriptions import FILES_MAX, NO_LOG, SharedOffset
 
-_CHANGE: Final = struct.Struct("=QQI")
-"""A file's number, its job, and the index of its offset. With a descriptor it adds the file, and without removes it."""
+_CHANGE: Final = struct.Struct("=QQI?")
+"""A file's number, its job, the index of its offset, and whether that is contested.
+
+With a descriptor it adds the file, and without removes it.
+"""
 _BUFFER_BYTES: Final = 16 << 20
 _SO_SNDBUFFORCE: Final = 32
 
@@ -45,7 +48,7 @@ class InheritedFiles:
         """The descriptors that the server needs."""
         return {self.receiver.fileno()}
 
-    def add(self, fd: int, *, is_log: bool, job: int = 0) -> int:
+    def add(self, fd: int, *, is_log: bool, is_contested: bool = False, job: int = 0) -> int:
         """Pass a copy of `fd` to the server, and return its number. Never blocks. Raises OSError.
 
         With `is_log`, sequential writes go through the description's own offset (see shared_descriptions).
@@ -54,7 +57,7 @@ class InheritedFiles:
         if not self._free:
             raise OSError(errno.EMFILE, f"the jobs on one host have inherited {FILES_MAX} files")
         self.offsets[self._free[-1]] = os.lseek(fd, 0, os.SEEK_CUR) if is_log else NO_LOG
-        socket.send_fds(self._sender, [_CHANGE.pack(self._last + 1, job, self._free[-1])], [fd])
+        socket.send_fds(self._sender, [_CHANGE.pack(self._last + 1, job, self._free[-1], is_contested)], [fd])
         self._last += 1
         self._indexes[self._last] = self._free.pop()
         return self._last
@@ -77,14 +80,14 @@ class InheritedFiles:
     def _send_removals(self) -> None:
         with contextlib.suppress(OSError):  # the server has ended; or it is stalled, and a later call tells it
             while self._removed:
-                self._sender.send(_CHANGE.pack(self._removed[-1], 0, 0))
+                self._sender.send(_CHANGE.pack(self._removed[-1], 0, 0, False))
                 self._free.append(self._indexes.pop(self._removed.pop()))
 
 
 class _Inherited(SharedOffset):
-    def __init__(self, fd: int, cell: memoryview, job: int) -> None:
+    def __init__(self, fd: int, cell: memoryview, job: int, is_contested: bool) -> None:
         super().__init__(fd, cell)
-        self.job = job
+        self.job, self.is_contested = job, is_contested
 
 
 class ServedInheritance:
@@ -110,9 +113,9 @@ class ServedInheritance:
             if not message:
                 self.is_over = True
                 return
-            number, job, index = _CHANGE.unpack(message)
+            number, job, index, is_contested = _CHANGE.unpack(message)
             if fds:
-                self._add(number, _Inherited(fds[0], self._offsets[index:], job))
+                self._add(number, _Inherited(fds[0], self._offsets[index:], job, is_contested))
             elif (node := self._by_number.pop(number, None)) is not None:
                 if (unopened := self.take(node)) is not None:
                     os.close(unopened.fd)

@@ -23,7 +23,7 @@ from migrated.core.recovery.log_waits import LogWaits
 from migrated.linux.clock import now
 from migrated.linux.disks.file_systems import ROOM_BYTES, file_system_of, room_bytes
 from migrated.mfs.protocol.fuse_constants import WRITE_CACHE, Opcode
-from migrated.mfs.protocol.fuse_structs import WRITE_IN, Header
+from migrated.mfs.protocol.fuse_structs import OFFSET_QUESTION_IN, WRITE_IN, Header
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession
@@ -101,8 +101,16 @@ class HeldWrites:
                 return [one for one in self._holds if one == job or one in having]
             if opcode in (Opcode.FLUSH, Opcode.RELEASE):
                 return list(self._holds) if self._close_shows(opcode, body, is_held=bool(having)) else []
+        if opcode == Opcode.IOCTL:
+            return having if self._shows_offset(body) else []
         is_write_only = opcode == Opcode.OPEN and int.from_bytes(body[:4], "little") & os.O_ACCMODE == os.O_WRONLY
         return having if opcode in _SHOWING_CONTENTS and not is_write_only else []
+
+    def _shows_offset(self, body: memoryview) -> bool:
+        if len(body) < OFFSET_QUESTION_IN.size:
+            return False
+        file = self._session.files.get((args := OFFSET_QUESTION_IN.unpack(body)).fh)
+        return file is not None and file.keeper_of_offset(args.offset) is not None
 
     def _close_shows(self, opcode: int, body: memoryview, *, is_held: bool) -> bool:
         """Whether it may release a lock, or tell a watcher that a file is complete.  A held file stays open here.
@@ -175,7 +183,7 @@ class HeldWrites:
         key = file.node.key
         with self._lock:
             hold = self._holds.get(job) or _Hold()
-            if (way := (key, -1 if how else fd)) not in hold.fds:  # any descriptor will do for RWF_APPEND
+            if (way := (key, fd)) not in hold.fds:
                 hold.fds[way] = os.dup(fd)
                 hold.sizes[hold.fds[way]] = os.stat(fd).st_size
             self._session.promised[key] = self._size_of(file) + len(data), time.time_ns()

@@ -135,7 +135,6 @@ class Offset(Look):
         os.write(self.inherited["file"], b"x")
 
     def change(self, version):
-        os.lseek(self.inherited["file"], version - 1, os.SEEK_SET)
         os.write(self.inherited["file"], b"x")
 
     def see(self, version):

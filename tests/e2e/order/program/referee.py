@@ -68,7 +68,7 @@ class Referee:
         self.channel_name, self.channel, self.nodes = channel_name, CHANNELS[channel_name](), nodes
         output, output_end = os.pipe()
         self.output, self.turn = os.fdopen(output), 0
-        self.inherited = {"file": os.open("rows", os.O_CREAT | os.O_RDWR, 0o600), "output": output_end}
+        self.inherited = {"file": os.open("rows", os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600), "output": output_end}
         self.things = Things(self.inherited)
         for look in self.things.looks.values():
             look.make()

@@ -147,7 +147,12 @@ def test_only_a_file_that_is_read_gets_a_new_access_time(tmp_path: Path) -> None
     in_lab(tmp_path, work)
 
 
-class WithoutFifos(Script):
+class WithoutRecalls(Script):
+    """Uses no FIFO, and does not append through the cache."""
+
+    def make(self, name: bytes, other: bytes, number: int, files: list[int]) -> object:
+        return super().make(name, other, number + (number % 5 == 3), files)
+
     def node(self, name: bytes, other: bytes, number: int, files: list[int]) -> object:
         return super().node(name, other, number + (number % 3 == 0), files)
 
@@ -156,7 +161,7 @@ class WithoutFifos(Script):
 def test_random_operations_have_the_results_of_a_local_disk(tmp_path: Path, seed: int) -> None:
     def outcomes(root: Path) -> list[object]:
         """Whether allocated blocks count as a hole depends on what has been read ahead."""
-        return [outcome for outcome in WithoutFifos(seed).run(root, 1500) if outcome[0] != "holes"]
+        return [outcome for outcome in WithoutRecalls(seed).run(root, 1500) if outcome[0] != "holes"]
 
     def work() -> None:
         with without_opens() as lab:

@@ -43,6 +43,8 @@ SIZES = {
     "FALLOCATE_IN": 32,
     "DIRENT_HEAD": 24,
     "LSEEK_IN": 24,
+    "OFFSET_QUESTION_IN": 40,
+    "OFFSET_QUESTION_OUT": 24,
     "LSEEK_OUT": 8,
     "COPY_FILE_RANGE_IN": 56,
     "FORGET_IN": 8,

@@ -68,6 +68,24 @@ def _write_common_log(_: Path, line: bytes) -> None:
     _kept_open(_TABLE, "ab").write(line)
 
 
+def _open_shared_offset() -> None:
+    with open(_TABLE, "x+b") as table:
+        os.dup2(table.fileno(), turns.DESCRIPTOR)
+
+
+def _write_at_shared_offset(_: Path, line: bytes) -> None:
+    os.write(turns.DESCRIPTOR, line)
+
+
+def _write_long_line(own: Path, line: bytes) -> None:
+    """The padding is longer than a request of FUSE.  Another worker's line within it would spoil both."""
+    _write_common_log(own, line[:1] + bytes(300_000) + line[1:])
+
+
+def _unpadded_lines(top: Path) -> list[str]:
+    return [line.replace("\0" * 300_000, "") for line in lines_of(_TABLE, top)]
+
+
 def _appending(locked: Callable[[BinaryIO], contextlib.AbstractContextManager[None]]) -> Task:
     """The table is not open for appending, so only the lock keeps the rows apart."""
 
@@ -96,6 +114,14 @@ def _flock_of_another_file(_: object) -> Iterator[None]:
     with open(_LOCK, "ab") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
+
+
+@contextlib.contextmanager
+def _flock_of_the_directory(_: object) -> Iterator[None]:
+    directory = os.open(os.path.dirname(_LOCK), os.O_RDONLY)
+    fcntl.flock(directory, fcntl.LOCK_EX)
+    yield
+    os.close(directory)
 
 
 @contextlib.contextmanager
@@ -235,10 +261,15 @@ def _inserting(journal_mode: str) -> Task:
 TASKS = {
     "own-file": Task(_write_own_file),
     "common-log": Task(_write_common_log, functools.partial(lines_of, _TABLE), Path(_TABLE).touch),
+    "long-lines": Task(_write_long_line, _unpadded_lines, Path(_TABLE).touch),
+    "shared-offset": Task(
+        _write_at_shared_offset, functools.partial(lines_of, _TABLE), _open_shared_offset, (turns.DESCRIPTOR,)
+    ),
     "lockf": _appending(functools.partial(_kernel_lock, fcntl.lockf)),
     "flock": _appending(functools.partial(_kernel_lock, fcntl.flock)),
     "ofd-lock": _appending(functools.partial(_kernel_lock, _ofd_lock)),
     "flock-beside": _appending(_flock_of_another_file),
+    "flock-directory": _appending(_flock_of_the_directory),
     "lock-file": _appending(_lock_file),
     "pid-lock": Task(_under_pid_lock, functools.partial(lines_of, _TABLE), Path(_TABLE).touch),
     "bound-port": _appending(functools.partial(_bound_address, socket.AF_INET)),

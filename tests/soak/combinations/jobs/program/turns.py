@@ -20,7 +20,7 @@ def _marker(turn: int) -> Path:
 
 
 def prepare() -> None:
-    with open(ROWS, "x+b") as rows:  # a file that is open only for writing would count as a log
+    with open(ROWS, "ab") as rows:  # the use of any other shared offset causes a recall
         os.dup2(rows.fileno(), DESCRIPTOR)
     _TURN.write_text("0")
     _marker(0).touch()
