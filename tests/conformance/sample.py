@@ -18,7 +18,7 @@ _TOGETHER = (
     """,
     """
     queues/semaphores queues/own terminals/own_pty terminals/pty_away
-    watches/inotify watches/inotify_begun_away
+    watches/inotify_idle watches/inotify_begun_away
     """,
     """
     sockets/pair sockets/calls_itself unix/idle network/idle network/refused internet/closed internet/refused_before

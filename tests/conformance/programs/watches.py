@@ -18,6 +18,17 @@ def inotify() -> None:
         equal(b"made-" in os.read(fd, 4096), True)
 
 
+@row("an instance without watches is kept")
+def inotify_idle() -> None:
+    library = ctypes.CDLL(None, use_errno=True)
+    fd = library.inotify_init1(os.O_NONBLOCK)
+    for turn in turns():
+        watch = library.inotify_add_watch(fd, b".", 0x100)  # IN_CREATE
+        os.mknod(name := b"idle-%d" % turn)
+        library.inotify_rm_watch(fd, watch)
+        equal(name in os.read(fd, 4096), True, "whether it has the event")
+
+
 @row("inotify tells of what home does at once after a watch was set", "forks")
 def inotify_begun_away() -> None:
     library = ctypes.CDLL(None, use_errno=True)
