@@ -297,8 +297,7 @@ class Daemon:
 def _own_profile(config: Config, paths: Paths) -> tuple[Profile, list[str]]:
     profile, problems = read_own_profile()
     form = section(config.migration, MigrationForm, paths.config_file, "migration")
-    chosen = {"catches_sigill": form.unequal_processors, "accepts_other_accounts": form.accept_other_accounts is True}
-    return msgspec.structs.replace(profile, **chosen), problems
+    return msgspec.structs.replace(profile, catches_sigill=form.unequal_processors), problems
 
 
 def _announcement(config: Config, found: list[Interface], profile: Profile, node_id: str) -> Announce:

@@ -34,8 +34,8 @@ class ProcessRow:
     there. `why_not` says why the requesting user may not control it, and is empty if they may. `waiting`: it is
     frozen because its host cannot be reached. For a process that is away, `repeat_s` is the work that the loss of its
     host would repeat; if that is null, `why_lost` and `why_lost_code` say why it would be lost. `jail_of`: for
-    a guest and every other process in its jail, the guest's home node. `kept_in`: the directory of the files that a
-    rollback has taken from it.
+    a guest and every other process in its jail, the guest's home node, and `home_uid` its uid there. `kept_in`: the
+    directory of the files that a rollback has taken from it.
     """
 
     pid: int
@@ -63,6 +63,7 @@ class ProcessRow:
     why_lost_code: str = ""
     jail_of: int = 0
     kept_in: str = ""
+    home_uid: int = 0
 
 
 class ProcessLook:
@@ -136,6 +137,7 @@ class ProcessLook:
             why_lost=place.get("why_lost", ""),
             why_lost_code=place.get("why_lost_code", ""),
             jail_of=int(place.get("jail_of", 0)),
+            home_uid=int(place.get("home_uid", 0)),
             kept_in=place.get("kept_in", ""),
         )
 

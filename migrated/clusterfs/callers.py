@@ -1,14 +1,12 @@
-"""Finds out who makes a request to /mfs: a user of this node, or a guest, which counts as its user at home."""
+"""Finds out which account of this node makes a request to /mfs."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
-from pathlib import Path
 from typing import Final
 
-from migrated.jail.jail_users import users_of_jail
 from migrated.linux.credentials import account_name
 from migrated.mfs.protocol.fuse_structs import Header
 from migrated.mfs.protocol.requesters import Requester
@@ -24,15 +22,12 @@ _NAMES_MAX: Final = 4096
 class Callers:
     """The callers on node `own`."""
 
-    def __init__(self, own: int, run_dir: Path) -> None:
+    def __init__(self, own: int) -> None:
         self._own = own
-        self._run_dir = run_dir
         self._names: dict[int, tuple[float, str]] = {}
 
     def known(self, header: Header) -> Requester | None:
-        """The user behind the request; None if `look_up` must first find the name.  Raises OSError."""
-        if (jail := users_of_jail(self._run_dir, header.pid)) is not None:
-            return Requester(header.uid, jail.home, jail.names.get(header.uid, ""))
+        """The user behind the request; None if `look_up` must first find the name."""
         until_s, name = self._names.get(header.uid, (0.0, ""))
         return Requester(header.uid, self._own, name) if time.monotonic() < until_s else None
 

@@ -58,6 +58,11 @@ class Branch:
         self._flush_timer: asyncio.TimerHandle | None = None
         self._ended: asyncio.Future[ProxyEndReason] = self._loop.create_future()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request has yet to be sent or answered."""
+        return bool(self._waiting) or (self._line is not None and self._line.silent_s() is not None)
+
     def forward(self, message: bytes, requester: Requester | None = None) -> bool:
         """Forward one complete request.  Returns whether another is likely to follow soon.
 

@@ -1,7 +1,7 @@
 """Routes each FUSE request on /mfs to the node that has the file.
 
 The router owns the connections (branches).  It answers requests for /mfs itself and forwards those below /mfs/N to node
-N.  A guest changes only this node's files: see jail/cluster_changes.py.
+N.  A guest changes only this node's files: see jail/cluster_mounts.py.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import asyncio
 import errno
 import itertools
 import logging
-import socket
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
@@ -19,11 +18,11 @@ from typing import Final
 from migrated.clusterfs.callers import Callers
 from migrated.clusterfs.entry_link import UNLISTED_NAME
 from migrated.clusterfs.inode_numbers import MAX_WRITE_BYTES, branch_of, crosses_branches, first_id
+from migrated.clusterfs.jail_line import JailLine
 from migrated.clusterfs.magic_links import NAMES, resolve_link
 from migrated.clusterfs.node_connection import Branch
 from migrated.clusterfs.root_directory import PARENT_ID, RootDirectory, empty_parent, inner_root, link
 from migrated.core.fuse_root import INNER_ROOT
-from migrated.jail.cluster_changes import ask_for_recall, connect_to_shim
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.device import FuseDevice
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, UNANSWERED, InitFlag, Opcode
@@ -38,19 +37,31 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
     request,
 )
+from migrated.mfs.protocol.requesters import Requester
 from migrated.mfs.server.dispatch import FLAGS
 
 log = logging.getLogger(__name__)
 
 _LIMIT_BYTES: Final = MAX_WRITE_BYTES + (64 << 10)
+_DRAIN_POLL_S: Final = 0.02
 _CHOICE: Final = InitChoice(FLAGS | InitFlag.POSIX_ACL, max_write=MAX_WRITE_BYTES, max_readahead=MAX_WRITE_BYTES)
 
 
 class Router:
-    """Serves the mount on `fd` for node `own`.  Call `set_nodes` whenever the set of live nodes changes."""
+    """Serves the mount on `fd` for node `own`.  Call `set_nodes` whenever the set of live nodes changes.
+
+    `jail`: given if the mount is a jail's.  Its guests count as their user at home.
+    """
 
     def __init__(
-        self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path, is_plain: bool = True
+        self,
+        fd: int,
+        own: int,
+        port: int,
+        context: ssl.SSLContext,
+        run_dir: Path,
+        is_plain: bool = True,
+        jail: JailLine | None = None,
     ) -> None:
         self._top = inner_root() if is_plain else empty_parent()
         self._device = FuseDevice(fd, _LIMIT_BYTES, self._route)
@@ -60,7 +71,8 @@ class Router:
         self._port = port
         self.context = context
         self._run_dir = run_dir
-        self._callers = Callers(own, run_dir)
+        self._callers = Callers(own)
+        self._jail = jail
         self._addresses: Mapping[int, str] = {}
         self._root = RootDirectory(lambda: self._addresses)
         self._serial = itertools.count(1)
@@ -70,17 +82,26 @@ class Router:
         self._tasks: asyncio.TaskGroup | None = None
 
     async def run(self) -> None:
-        """Serve until the file system is unmounted or the task is cancelled."""
+        """Serve until the file system is unmounted, its jail has ended, or the task is cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
                 try:
+                    if self._jail is not None:
+                        tasks.create_task(self._end_with(self._jail), name="shim")
                     await self._device.run()
                 finally:
                     for task in self._connections.values():
                         task.cancel()
         finally:
             self._notifications.end()
+
+    async def _end_with(self, jail: JailLine) -> None:
+        """When the shim has hung up, wait until the servers have what the guests have written, and stop serving."""
+        await jail.run()
+        while any(branch.is_busy for branch in self._branches.values()):
+            await asyncio.sleep(_DRAIN_POLL_S)
+        self._device.end()
 
     def set_nodes(self, addresses: Mapping[int, str]) -> None:
         """Set the live nodes (number -> address).  Pending requests to any other node fail."""
@@ -112,6 +133,11 @@ class Router:
         """Like `Branch.forward`, and tell the server who is asking.  Raises OSError."""
         if not header.uid or header.opcode in UNANSWERED:
             return branch.forward(message)
+        if self._jail is not None:
+            user = self._jail.user
+            return branch.forward(
+                message, Requester(header.uid, user.home, user.name if header.uid == user.uid else "")
+            )
         if (requester := self._callers.known(header)) is not None:
             return branch.forward(message, requester)
         assert self._tasks is not None
@@ -124,15 +150,14 @@ class Router:
             branch.fail_waiting()
 
     def _holds_for_recall(self, header: Header, body: memoryview, node: int) -> bool:
-        if node == self._own or not changes_something(header.opcode, body):
+        if self._jail is None or node == self._own or not changes_something(header.opcode, body):
             return False
-        if (shim := connect_to_shim(self._run_dir, header.pid)) is not None:
-            assert self._tasks is not None
-            self._tasks.create_task(self._recall(shim, header, node), name=f"recall of {header.pid}")
-        return shim is not None
+        assert self._tasks is not None
+        self._tasks.create_task(self._recall(self._jail, header, node), name=f"recall of {header.pid}")
+        return True
 
-    async def _recall(self, shim: socket.socket, header: Header, node: int) -> None:
-        self._device.send(error_reply(header.unique, await ask_for_recall(shim, header.pid, node)))
+    async def _recall(self, jail: JailLine, header: Header, node: int) -> None:
+        self._device.send(error_reply(header.unique, await jail.ask_for_recall(header.unique, header.pid, node)))
 
     def _answer(self, header: Header, data: bytes) -> bytes | None:
         """Handle a request that has no live branch.  Returns the complete reply, or None if none is due now."""

@@ -31,7 +31,6 @@ class Profile(msgspec.Struct, frozen=True):
 
     `criu`: CRIU's version, () if there is none.  `problem`: why no process can move to or from this node, or empty.
     `catches_sigill`: it moves a process that meets a missing instruction, and so takes part with unequal processors.
-    `accepts_other_accounts`: it hosts any process whose uid belongs to another account here.
     """
 
     protocol: int = PROTOCOL
@@ -39,7 +38,6 @@ class Profile(msgspec.Struct, frozen=True):
     processor: Processor = Processor("0")
     problem: str = ""
     catches_sigill: bool = False
-    accepts_other_accounts: bool = False
 
 
 class _Versioned(msgspec.Struct):

@@ -169,6 +169,15 @@ _ARCH_PRCTL: Final = ByArgument(
 _KEYRING: Final = Recall(Cause.SYSTEM_CALL, "use a kernel keyring")
 _LANDLOCK: Final = Recall(Cause.SYSTEM_CALL, "use Landlock")
 
+_CLOCK_REALTIME_ALARM, _CLOCK_BOOTTIME_ALARM = 8, 9
+
+
+def _unless_alarm(otherwise: Rule) -> Rule:
+    """Such a clock wakes its own machine.  It needs CAP_WAKE_ALARM, which does not count in a user namespace."""
+    alarm = Recall(Cause.SYSTEM_CALL, "use a clock that wakes its machine")
+    return ByArgument(0, {(_CLOCK_REALTIME_ALARM, _CLOCK_BOOTTIME_ALARM): alarm}, otherwise)
+
+
 # Memory.
 
 _MAP_SHARED, _MAP_ANONYMOUS, _MAP_HUGETLB, _MFD_HUGETLB, _MCL_FUTURE = 0x1, 0x20, 0x40000, 0x4, 0x2
@@ -314,7 +323,9 @@ _READABLE: Final = [
     one for one in options_with(*{*OptionHandling} - {OptionHandling.READ_AT_HOME}) if one != _IPV6_V6ONLY
 ]
 """CRIU sets IPV6_V6ONLY on every connected socket that it restores."""
-_SETSOCKOPT: Final = _by_option("set {argument} on a socket", _SETTABLE)
+FORCED_BUFFERS: Final = ((SOCKET, 32), (SOCKET, 33))
+"""SO_SNDBUFFORCE and SO_RCVBUFFORCE, which the guest shim sets for CRIU."""
+_SETSOCKOPT: Final = _by_option("set {argument} on a socket", _SETTABLE, *FORCED_BUFFERS)
 _GETSOCKOPT: Final = _by_option("read {argument} of a socket", _READABLE, _SO_PEERCRED)
 
 _INOTIFY: Final = Recall(Cause.SYSTEM_CALL, "change what it watches with inotify")
@@ -543,7 +554,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     219: ("restart_syscall", ANYWHERE),
     220: ("semtimedop", _SYSTEM_V),
     221: ("fadvise64", AT_HOME),
-    222: ("timer_create", _TIMER_CREATE),
+    222: ("timer_create", _unless_alarm(_TIMER_CREATE)),
     223: ("timer_settime", ANYWHERE),
     224: ("timer_gettime", ANYWHERE),
     225: ("timer_getoverrun", ANYWHERE),
@@ -551,7 +562,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     227: ("clock_settime", RECALL),
     228: ("clock_gettime", ANYWHERE),
     229: ("clock_getres", ANYWHERE),
-    230: ("clock_nanosleep", ANYWHERE),
+    230: ("clock_nanosleep", _unless_alarm(ANYWHERE)),
     231: ("exit_group", AT_HOME),
     232: ("epoll_wait", _POLL),
     233: ("epoll_ctl", EMULATED),
@@ -604,7 +615,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     280: ("utimensat", AT_HOME),
     281: ("epoll_pwait", _POLL),
     282: ("signalfd", ANYWHERE),
-    283: ("timerfd_create", ANYWHERE),
+    283: ("timerfd_create", _unless_alarm(ANYWHERE)),
     284: ("eventfd", ANYWHERE),
     285: ("fallocate", AT_HOME),
     286: ("timerfd_settime", ANYWHERE),

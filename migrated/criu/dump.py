@@ -40,6 +40,7 @@ from migrated.images.split_pipes import renumber_write_ends
 from migrated.images.syscall_restart import forget_finished_calls, interrupt_calls, restart_calls
 from migrated.images.tcp import correct_windows, mark_established
 from migrated.images.timerfd import rearm_timerfds
+from migrated.images.user_namespace import forget_user_namespace
 from migrated.linux import syscalls
 from migrated.linux.process_title import set_title
 from migrated.linux.seccomp_notify import is_jail_filter
@@ -72,6 +73,7 @@ class DumpRequest(msgspec.Struct, kw_only=True):
     file_locks: bool = True
     shell_job: bool = True
     connections: bool = False  # dump TCP connections; otherwise they are not touched: see images/tcp.py
+    has_private_uid: bool = False  # the target is in its jail's user namespace: see images/user_namespace.py
     timeout_s: int = 10  # CRIU's own: for freezing and collecting the tasks
     log_file: str = "dump.log"  # in images_dir
     log_level: int = 1  # errors only: every line costs a write
@@ -104,6 +106,8 @@ class RunningDump:
                 correct_windows(self.request.images_dir)
             else:
                 mark_established(self.request.images_dir)
+            if self.request.has_private_uid:
+                forget_user_namespace(self.request.images_dir)
             renumber_write_ends(self.request.images_dir, self.request.parted_pipes)
             forget_peers(self.request.images_dir, _external_inodes(self.request.external))
             forget_sizes(self.request.images_dir)
@@ -126,11 +130,8 @@ class RunningDump:
         raise failure(what, str(result["function"]), int(result["ret"]), int(result["errno"]), tail)
 
 
-def dump_helper(place: CriuInstallation, fork: Callable[[], int] = os.fork) -> PreforkedHelper:
-    """Fork the helper process for one dump.  The caller must send it a request or call its `dismiss`.
-
-    The kernel feature cache (kdat.py) must exist.
-    """
+def dump_job(place: CriuInstallation) -> Callable[[bytes, list[int]], bytes]:
+    """What the helper process of a dump does.  The kernel feature cache (kdat.py) must exist."""
     libcriu.load(place.library)
 
     def dump(order: bytes, fds: list[int]) -> bytes:
@@ -140,14 +141,17 @@ def dump_helper(place: CriuInstallation, fork: Callable[[], int] = os.fork) -> P
             request.page_server_fd = fds[0]
         return json.dumps(_dump_here(request, place)).encode()
 
-    return PreforkedHelper(dump, fork)
+    return dump
 
 
 def local_helper() -> PreforkedHelper:
-    """Like `dump_helper`, with this node's CRIU.  Raises MosixError if there is none."""
+    """Fork the helper for one dump with this node's CRIU.  Raises MosixError if there is none.
+
+    The caller must send it a request or call its `dismiss`.
+    """
     place = find_criu()
     ensure_kdat(place)
-    return dump_helper(place)
+    return PreforkedHelper.start(dump_job(place))
 
 
 def run_dump(request: DumpRequest, helper: PreforkedHelper | None = None) -> DumpOutcome:
@@ -155,9 +159,9 @@ def run_dump(request: DumpRequest, helper: PreforkedHelper | None = None) -> Dum
     return RunningDump(request, helper or local_helper()).collect()
 
 
-def start_dump(request: DumpRequest, place: CriuInstallation, fork: Callable[[], int] = os.fork) -> RunningDump:
+def start_dump(request: DumpRequest, place: CriuInstallation) -> RunningDump:
     """Start a dump and return at once.  The kernel feature cache (kdat.py) must exist."""
-    return RunningDump(request, dump_helper(place, fork))
+    return RunningDump(request, PreforkedHelper.start(dump_job(place)))
 
 
 def _external_inodes(external: list[str]) -> set[int]:

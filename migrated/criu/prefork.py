@@ -22,23 +22,22 @@ _MORE, _LAST = b"+", b"."
 
 
 class PreforkedHelper:
-    """A child process, forked in advance, that serves one request.  The constructor raises OSError.
+    """The handle of a process, forked in advance, that serves one request on `sock`.
 
-    The child calls `job` with the request and its descriptors, and sends back the result as its answer.
+    `pid` is 0 if another process has forked the helper, and reaps it.
     """
 
-    def __init__(self, job: Callable[[bytes, list[int]], bytes], fork: Callable[[], int] = os.fork) -> None:
-        self._sock, theirs = socket.socketpair()
-        with theirs:
-            self.pid = fork()
-            if self.pid == 0:
-                status = 1
-                try:
-                    _serve(theirs, job)
-                    status = 0
-                finally:
-                    os._exit(status)
+    def __init__(self, sock: socket.socket, pid: int = 0) -> None:
+        self._sock = sock
+        self.pid = pid
         self._has_request = False
+
+    @classmethod
+    def start(cls, job: Callable[[bytes, list[int]], bytes]) -> PreforkedHelper:
+        """Fork a helper: see `start_helper`.  Raises OSError."""
+        ours, theirs = socket.socketpair()
+        with theirs:
+            return cls(ours, start_helper(theirs, job))
 
     def fileno(self) -> int:
         """The descriptor that becomes readable when the helper has answered or died."""
@@ -57,8 +56,9 @@ class PreforkedHelper:
         """Wait for the helper to exit, and return its answer; empty if it died."""
         with self._sock:
             answer = _read_to_end(self._sock)
-        with contextlib.suppress(ChildProcessError):  # a caller that reaps all children was faster
-            os.waitpid(self.pid, 0)
+        if self.pid:
+            with contextlib.suppress(ChildProcessError):  # a caller that reaps all children was faster
+                os.waitpid(self.pid, 0)
         return answer
 
     def dismiss(self) -> None:
@@ -68,9 +68,29 @@ class PreforkedHelper:
             self.answer()
 
 
-def _serve(parent: socket.socket, job: Callable[[bytes, list[int]], bytes]) -> None:
+def start_helper(
+    helpers_end: socket.socket,
+    job: Callable[[bytes, list[int]], bytes],
+    fork: Callable[[], int] = os.fork,
+    keep_fds: Sequence[int] = (),
+) -> int:
+    """Fork a child that calls `job` with the request and its descriptors, and answers with the result.
+
+    Returns its PID.  Raises OSError.
+    """
+    if pid := fork():
+        return pid
+    status = 1
+    try:
+        _serve(helpers_end, job, keep_fds)
+        status = 0
+    finally:
+        os._exit(status)
+
+
+def _serve(parent: socket.socket, job: Callable[[bytes, list[int]], bytes], keep_fds: Sequence[int]) -> None:
     # An inherited descriptor, above all the far end of a stream, would keep its file open.
-    syscalls.close_descriptors_except({0, 1, 2, parent.fileno()})
+    syscalls.close_descriptors_except({0, 1, 2, parent.fileno(), *keep_fds})
     os.setsid()
     for signo in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(signo, signal.SIG_IGN)

@@ -11,11 +11,11 @@ from typing import Annotated, Any
 
 import msgspec
 
-from migrated.core.accepted_accounts import AcceptedAccounts, accepts
 from migrated.core.compatibility import PREVIOUS_PROTOCOL, PROTOCOL, Profile, obstacle, protocol_obstacle
 from migrated.core.errors import Incompatible
+from migrated.core.same_people import SamePeople
+from migrated.daemon.guest_uids import NoUidForGuest, uid_for_guest
 from migrated.linux import kernel_features
-from migrated.linux.credentials import account_name
 from omprotocol.errors import MosixError
 
 USERS_MAX = 64
@@ -33,16 +33,21 @@ class _Conditions(msgspec.Struct):
     guard_regions: bool = False
 
 
-async def admit(offer: dict[str, Any], home: int, node: int, own: Profile, accepted: AcceptedAccounts = False) -> None:
-    """Raise MosixError unless `node`, whose profile is `own`, can run the process that `home` offers."""
-    if why := await obstacle_to_offer(offer, home, node, own, accepted):
-        raise Incompatible(offer.get("pid"), node, why)
+async def admit(offer: dict[str, Any], home: int, node: int, own: Profile, declared: SamePeople = False) -> int:
+    """Raise MosixError unless `node`, whose profile is `own`, can run the process that `home` offers.
+
+    Returns its private uid here, or 0 if it keeps its own.  `declared`: this node's `same_people`.
+    """
+    try:
+        if not (why := obstacle_to_offer(offer, home, node, own)):
+            return 0 if home == node else await private_uid_for(offer, node, declared)
+    except NoUidForGuest as refusal:
+        why = str(refusal)
+    raise Incompatible(offer.get("pid"), node, why)
 
 
-async def obstacle_to_offer(
-    offer: dict[str, Any], home: int, node: int, own: Profile, accepted: AcceptedAccounts
-) -> str:
-    """Return why `node` cannot run what `home` offers, or "".  Raises MosixError if the offer is malformed."""
+def obstacle_to_offer(offer: dict[str, Any], home: int, node: int, own: Profile) -> str:
+    """Return why `node` cannot run the programs that `home` offers, or "".  Raises MosixError if that is malformed."""
     protocol = offer.get("protocol")
     if not isinstance(protocol, int):
         raise MosixError("bad-request", "The offer names no valid protocol.", 255)
@@ -57,26 +62,12 @@ async def obstacle_to_offer(
     why = obstacle(home, conditions.profile, node, own, conditions.waived)
     if not why and conditions.guard_regions and not kernel_features.has(kernel_features.Feature.GUARD_REGION_SCAN):
         why = f"its memory has guard regions, for which node {node} needs Linux 6.15 or later"
-    if not why and home != node:
-        why = await asyncio.to_thread(account_conflict, conditions.users, home, node, accepted)
     return why
 
 
-async def other_accounts(offer: dict[str, Any], accepted: AcceptedAccounts) -> tuple[str, ...]:
-    """For an admitted offer: both names of each of its uids that belongs to another account here."""
-    if not accepted or offer.get("protocol") != PROTOCOL:
-        return ()
-    shared = await asyncio.to_thread(_shared_uids, msgspec.convert(offer, _Conditions).users)
-    return tuple(name for names in shared.values() for name in names)
-
-
-async def local_account(offer: dict[str, Any]) -> str:
-    """The name that the first of an offer's users has here, or "".  Tolerates a malformed offer."""
-    try:
-        users = msgspec.convert(offer.get("users"), OfferedUsers)
-    except msgspec.ValidationError:
-        return ""
-    return await asyncio.to_thread(account_name, users[0][0]) if users else ""
+async def private_uid_for(offer: dict[str, Any], node: int, declared: SamePeople) -> int:
+    """`uid_for_guest` for an offer that has no obstacle.  Raises NoUidForGuest."""
+    return await asyncio.to_thread(uid_for_guest, msgspec.convert(offer["users"], OfferedUsers), node, declared)
 
 
 def offered_uids(offer: Mapping[str, Any]) -> list[object]:
@@ -84,24 +75,3 @@ def offered_uids(offer: Mapping[str, Any]) -> list[object]:
     users = offer.get("users")
     listed = [user[0] for user in users if isinstance(user, list) and user] if isinstance(users, list) else []
     return [offer.get("uid"), *listed]
-
-
-def account_conflict(users: OfferedUsers, home: int, node: int, accepted: AcceptedAccounts) -> str:
-    """Return the reason to refuse if a uid belongs to another account here that is not `accepted`, otherwise "".
-
-    A guest keeps its uids, so the local owner of such a uid could signal it and read its files at home.
-    """
-    for uid, (name, local_name) in _shared_uids(users).items():
-        if not accepts(accepted, (name, local_name)):
-            at_home = f"is {name}" if name else "has no name"
-            return (
-                f"uid {uid} {at_home} on node {home} but is {local_name} on node {node}; "
-                "give each user the same uid on all nodes, run 'mosctl accounts' as root, "
-                f"or set [migration] accept_other_accounts on node {node}"
-            )
-    return ""
-
-
-def _shared_uids(users: OfferedUsers) -> dict[int, tuple[str, str]]:
-    """The name at home and the name here of each uid for which they differ.  Blocks on the name service."""
-    return {uid: (name, local) for uid, name in users if (local := account_name(uid)) not in (name, "")}

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from migrated.catch.description import JobOwner
-from migrated.core.accepted_accounts import AcceptedAccounts
 from migrated.core.compatibility import Profile
 from migrated.core.lease import LeaseTerms
+from migrated.core.same_people import SamePeople
 from migrated.home.state import HomeSpec
 from migrated.probe.status import ProcessStatus
 from migrated.wire.standing_requests import PlacerSpec
@@ -51,8 +51,8 @@ class LocalNode(Protocol):
         """The processor features in which a host may differ from this node and still run its processes."""
 
     @property
-    def accepted_accounts(self) -> AcceptedAccounts:
-        """Whose guests may have the uid of another account here."""
+    def same_people(self) -> SamePeople:
+        """The setting `[accounts] same_people`."""
 
     @property
     def may_merge_pages(self) -> bool:

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from migrated.daemon.admission import admit, other_accounts
+from migrated.daemon.admission import admit
 from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcomes, sweep_guests
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.guest.main import NEVER_RAN, RAN
@@ -77,7 +77,7 @@ class Hosting:
             raise MosixError("blocked", refusal, 255)
         if guests >= MAX_GUESTS:
             raise MosixError("full", f"Node {self._node.number} has {MAX_GUESTS} guests and takes no more.", 255)
-        await admit(offer, home, self._node.number, self._node.profile, self._node.accepted_accounts)
+        private_uid = await admit(offer, home, self._node.number, self._node.profile, self._node.same_people)
         paths = self._node.paths
         own = {
             "home": home,
@@ -87,7 +87,7 @@ class Hosting:
             "home_id": self._node.id_of(home),
             "address": self._node.listen_address,
             "ports": self._ports,
-            "has_other_account": bool(await other_accounts(offer, self._node.accepted_accounts)),
+            "private_uid": private_uid,
             "may_merge_pages": self._node.may_merge_pages,
             "run_dir": str(paths.run_dir),
             "state_dir": str(paths.state_dir),
@@ -97,7 +97,7 @@ class Hosting:
             spec = msgspec.convert({**offer, **own}, GuestSpec)
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The offer is not one: {error}.", 255) from None
-        if not spec.migration_id.isalnum():
+        if not spec.migration_id.isalnum() or (home != own["node"] and spec.uid not in dict(spec.users)):
             raise MosixError("bad-request", "The offer is not one.", 255)
         directory = paths.run_dir / "guests" / spec.migration_id
         await fault_point(paths.run_dir, "guest-offered")

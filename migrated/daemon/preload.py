@@ -45,7 +45,8 @@ def warm_up() -> None:
             resource.preload()
     with contextlib.suppress(OSError):  # the daemon reports that
         this_processor()
-    filter_program([os.getpid()], range(0), stats=True)  # only its end differs between guests with one thread
+    for is_root in (False, True):  # only the end of the filter differs between guests with one thread
+        filter_program([os.getpid()], range(0), stats=True, is_root=is_root)
     load_algorithms()
     _resolve_annotations(msgspec.Struct)
     for _ in range(_ROUNDS):

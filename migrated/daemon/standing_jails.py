@@ -22,10 +22,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from migrated.core.accepted_accounts import accepts
-from migrated.daemon.admission import local_account, obstacle_to_offer, other_accounts
+from migrated.core.same_people import is_same_person
+from migrated.daemon.admission import obstacle_to_offer, private_uid_for
 from migrated.daemon.cleanup import end_cgroups
 from migrated.daemon.daemon_interface import LocalNode
+from migrated.daemon.guest_uids import NoUidForGuest
 from migrated.jail.placed_processes import PlacedGuest, jobs_of_jail
 from migrated.linux.records import UnreadableRecord
 from migrated.linux.spawn import Shims
@@ -112,10 +113,13 @@ class StandingJails:
     async def accept(self, home: int, fields: dict[str, Any], home_address: str) -> dict[str, Any]:
         """Start a standing shim for the StandingOffer of node `home`, and return its ports.  Raises MosixError."""
         node = self._node
-        account = await local_account(fields)  # first, so that the shim notices any change during the checks
-        if why := await obstacle_to_offer(fields, home, node.number, node.profile, node.accepted_accounts):
+        try:
+            why = obstacle_to_offer(fields, home, node.number, node.profile)
+            private_uid = 0 if why else await private_uid_for(fields, node.number, node.same_people)
+        except NoUidForGuest as refused:
+            why = str(refused)
+        if why:
             raise MosixError("incompatible", f"Node {node.number} cannot start programs of node {home}: {why}.", 255)
-        others = await other_accounts(fields, node.accepted_accounts)
         offer = _valid_offer(fields, is_own=home == node.number)
         if (refusal := self._veto({"uid": offer.owner.uid})) is not None:
             raise MosixError("blocked", refusal, 255)
@@ -130,7 +134,6 @@ class StandingJails:
             token=offer.token,
             protocol=offer.protocol,
             owner=offer.owner,
-            account=account,
             users=tuple(offer.users),
             silence_s=offer.silence_s,
             home=home,
@@ -138,8 +141,7 @@ class StandingJails:
             home_port=node.peer_port,
             node=node.number,
             home_id=node.id_of(home),
-            has_other_account=bool(others),
-            other_accounts=others,
+            private_uid=private_uid,
             address=node.listen_address,
             ports=self._ports,
             run_dir=str(node.paths.run_dir),
@@ -184,8 +186,9 @@ class StandingJails:
     def _update_gates(self) -> None:
         has_room = bool(self._jails) and sum(len(listed_jobs(directory)) for directory in self._jails) < self._room()
         for directory, shim in self._jails.items():
-            is_stranger = shim.has_other_account and not accepts(self._node.accepted_accounts, shim.other_accounts)
-            if not has_room or is_stranger or self._veto({"uid": shim.owner.uid}) is not None:
+            is_declared = is_same_person(self._node.same_people, shim.account, shim.account)
+            is_exposed = not (shim.has_private_uid or is_declared or shim.owner.uid == 0)
+            if not has_room or is_exposed or self._veto({"uid": shim.owner.uid}) is not None:
                 self._close_gate(directory)
             elif directory not in self._gates:
                 with contextlib.suppress(OSError):  # the gate stays closed, and the next update tries again

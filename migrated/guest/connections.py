@@ -25,6 +25,7 @@ from migrated.guest.root import GuestRoot
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.fork_child import fork_child
 from migrated.linux.poll import readable, until_readable
+from migrated.linux.private_uid import swap_of
 from migrated.linux.resumable_stream import ResumableStream, StreamLost
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
@@ -37,6 +38,7 @@ from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.proxy import run_proxy
+from migrated.mfs.client.uid_swap import swapping_uids
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
@@ -201,7 +203,8 @@ def _run_fuse_proxy(
     copies = HostCopies(DigestTable(paths.run_dir))
     cached = CachedReads(FileCache(paths, f"{spec.home_id or spec.home} {spec.uid}"))
     jail = JailParts(copies, cached, jobs, roots, held)
-    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, jail=jail)
+    with swapping_uids(fuse_fd, swap_of(spec.uid, spec.private_uid)):
+        end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, jail=jail)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

@@ -39,6 +39,7 @@ from migrated.guest.siblings import SiblingMemory
 from migrated.guest.state import GuestState
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.init_process import InitProcess
+from migrated.linux import private_uid, user_namespace
 from migrated.linux.fork_child import fork_child
 from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
@@ -62,7 +63,7 @@ def main() -> int:
     """Run one guest shim to its end."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=GuestSpec)
     set_title("guest", f"for PID {spec.pid} of node {spec.home}")
-    set_up_shim()
+    set_up_shim(spec)
     directory = Path(spec.run_dir) / "guests" / spec.migration_id
     (directory / "images").mkdir(mode=0o700, parents=True)
     listeners = open_ports(spec)
@@ -77,12 +78,15 @@ def main() -> int:
     return 0
 
 
-def set_up_shim() -> None:
-    """Give this process the signal handlers, umask and log of a shim on a host."""
+def set_up_shim(spec: GuestSpec) -> None:
+    """Give this process the signal handlers, umask, log and translation of uids of a shim on a host."""
     for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signo, _ignore_signal)  # not SIG_IGN: CRIU would inherit it, and it needs SIGTERM
     os.umask(0o077)
     log_to_syslog("omdiscd-guest")
+    if spec.private_uid:
+        private_uid.choose(spec.uid, spec.private_uid)
+        user_namespace.prepare_for_guests()
 
 
 def _host(spec: GuestSpec, listeners: Listeners, directory: Path, init: InitProcess | None) -> None:

@@ -11,6 +11,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import LockTarget
 from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
+from migrated.core.root_rules import for_user
 from migrated.core.syscall_table import entry_for
 from migrated.guest.descendants import GuestDescendants
 from migrated.guest.id_counter import JailCounter
@@ -63,9 +64,9 @@ class GuestState:
         self.descendants = GuestDescendants()
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
-        self.call_table = table
+        self.call_table = for_user(table, is_root=spec.uid == 0)
         """Gives the name of a system call, and the rule by which the jail's filter treats it."""
-        self.recalls = GuestRecalls(link.post, table)
+        self.recalls = GuestRecalls(link.post, self.call_table)
         self.tracing: GuestTracing | None = None
         """Set before the body runs, if the tree has run on a processor of another kind, or has dormant memory."""
         self.converts_registers = False

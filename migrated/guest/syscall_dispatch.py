@@ -20,12 +20,13 @@ from migrated.core.memory_uses import direct_addresses, first_within
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import STATS_OPTION
+from migrated.guest.covers.cluster_mount import ClusterMount
 from migrated.guest.covers.examined_lookups import HomeNeed, OwnStat, examine, is_examined, is_question
 from migrated.guest.covers.kernel_mounts import KernelMounts
 from migrated.guest.covers.process_stat import StatCover
 from migrated.guest.covers.recall_mount import RecallMount
+from migrated.guest.criu_rights import made_for_criu
 from migrated.guest.state import GuestState
-from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.interface import TreeJail
 from migrated.jail.served_paths import covers_of, with_ancestor
 from migrated.linux.clock import now
@@ -47,8 +48,7 @@ class GuestCalls:
         self._listener = -1
         self.recalls = guest.recalls
         self._hpc = RecallMount(partial(self.recalls.enter_mount, cause=Cause.HPC_TREE))
-        self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
-        self._mfs_changes = ClusterChanges(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
+        self._mfs = ClusterMount(lambda cause: partial(self.recalls.enter_mount, cause=cause))
         self._kernel = KernelMounts(self._enter_kernel_mount)
         self._stats: dict[int, StatCover] = {}
         self._covering = asyncio.Lock()
@@ -64,10 +64,8 @@ class GuestCalls:
         jail, run_dir = self._guest.jail, Path(self._guest.spec.run_dir)
         await self._kernel.cover(jail.init_pid, has_proc=True)
         await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
-        if jail.spec.mfs is not None:
-            await self._mfs_changes.listen(self._guest.spec, jail.init_pid)
-        elif jail.spec.mfs_at_home:
-            await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
+        is_served = jail.spec.mfs is not None
+        await self._mfs.cover(self._guest.spec, jail.init_pid, jail.spec.mfs_at_home, is_served=is_served)
 
     async def cover_proc(self) -> None:
         """The same for /proc, once the body is made: CRIU writes to /proc/sys.  Raises OSError."""
@@ -117,7 +115,6 @@ class GuestCalls:
         self.recalls.end()
         self._hpc.close()
         self._mfs.close()
-        self._mfs_changes.close()
         self._kernel.close()
         for one in self._stats.values():
             one.close()
@@ -179,7 +176,7 @@ class GuestCalls:
         tracing = self._guest.tracing
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
-            if any(kind.intercept(self._listener, call) for kind in kinds):
+            if made_for_criu(self._listener, call) or any(kind.intercept(self._listener, call) for kind in kinds):
                 return
             if not (call.number == PTRACE and tracing is not None and tracing.make_way(self._listener, call)):
                 self.recalls.take(self._listener, call)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from migrated.core.errors import ProcessGone
+from migrated.linux import private_uid
 from migrated.probe.maps import read_stat
 from migrated.probe.relatives import thread_reason
 from migrated.probe.status import confining_label
@@ -24,6 +25,7 @@ def read_confinement(pid: int) -> list[str]:
             f"it has a {word} namespace of its own"
             for name, word in _NAMESPACES.items()
             if os.readlink(f"/proc/{pid}/ns/{name}") != os.readlink(f"/proc/{parent}/ns/{name}")
+            and not (name == "user" and private_uid.chosen())  # the jail's; creating another causes a recall
         ]
         own, others = os.stat(f"/proc/{pid}/root"), os.stat(f"/proc/{parent}/root")
     except (FileNotFoundError, ProcessLookupError) as error:

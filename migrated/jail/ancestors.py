@@ -13,13 +13,11 @@ parent and the new subreaper.
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import os
 import signal
 import socket
 import struct
-import sys
 import termios
 from collections.abc import Callable
 from typing import Any
@@ -28,12 +26,11 @@ from migrated.jail import rootfs
 from migrated.jail.devpts import make_terminal
 from migrated.jail.messages import (
     BuildFailed,
-    RootMounted,
     send_event,
 )
 from migrated.jail.spec import JailSpec
-from migrated.linux import seqpacket, syscalls
-from migrated.linux.fork_with_pid import fork_as, open_counter
+from migrated.linux import seqpacket, syscalls, user_namespace
+from migrated.linux.fork_with_pid import fork_as, fork_into, open_counter
 from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
 
@@ -72,63 +69,51 @@ class AncestorChain:
         return self.is_init and self.spec.sid not in (0, 1, self.spec.pid)
 
 
-def fork_init() -> int:
+def fork_init(*, in_user_namespace: bool = False) -> int:
     """Fork PID 1 of a new PID namespace; it is killed when the calling thread exits.
 
-    Returns its PID in the parent and 0 in the child.  Raises OSError.
+    Returns its PID in the parent and 0 in the child.  For `in_user_namespace`, see `fork_into_new`.  Raises OSError.
     """
-    with contextlib.ExitStack() as opened:
-        own = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
-        opened.callback(os.close, own)
-        supervisor = os.pidfd_open(os.getpid())  # its PID is not visible in the new namespace
-        opened.callback(os.close, supervisor)
-        syscalls.unshare(syscalls.CLONE_NEWPID)
-        init = -1
-        try:
-            init = os.fork()
-        finally:
-            if init:
-                # Restore the namespace for the caller's later children and threads.
-                syscalls.set_namespace(own, syscalls.CLONE_NEWPID)
+    supervisor = os.pidfd_open(os.getpid())  # its PID is not visible in the new namespace
+    try:
+        init = user_namespace.fork_into_new(syscalls.CLONE_NEWPID) if in_user_namespace else fork_into(None)
         if init == 0:
             set_title("jail")
             syscalls.set_parent_death_signal(signal.SIGKILL)
             if readable([supervisor], 0):
                 os._exit(1)
+    finally:
+        os.close(supervisor)
     return init
 
 
-def run_init(
-    chain: AncestorChain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[AncestorChain], None]
-) -> None:
+def run_init(chain: AncestorChain, build_root: Callable[[], None], shepherd: Callable[[AncestorChain], None]) -> None:
     """Run PID 1: build the jail, fork the ancestors and call `shepherd`, the subreaper's main function.
 
     Never returns.  Errors during setup are sent to the supervisor as the event "failed".
     """
     try:
-        _run_init(chain, fuse_fd, runtime_dir, shepherd)
+        _run_init(chain, build_root, shepherd)
     except BaseException as error:
         _report(chain.sock, error)
     finally:
         os._exit(1)
 
 
-def _run_init(
-    chain: AncestorChain, fuse_fd: int | None, runtime_dir: str | None, subreaper: Callable[[AncestorChain], None]
-) -> None:
+def _run_init(chain: AncestorChain, build_root: Callable[[], None], subreaper: Callable[[AncestorChain], None]) -> None:
     spec = chain.spec
     os.chdir("/")
     os.umask(0o022)
-    syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
+    syscalls.unshare(syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
     if spec.sid != 0:
         os.setsid()
     for signo in _IGNORED_SIGNALS:
         signal.signal(signo, signal.SIG_IGN)
-    rootfs.build(spec, fuse_fd, runtime_dir, lambda: send_event(chain.sock, RootMounted()))
+    build_root()
     chain.counter_fd = open_counter()
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
-    disable_imports()
+    rootfs.disable_imports()
     set_host_names(spec)
     _loopback_up()
     if spec.ppid <= 1:
@@ -248,13 +233,6 @@ def set_host_names(spec: JailSpec) -> None:
     if spec.domainname:
         with open("/proc/sys/kernel/domainname", "w", encoding="utf-8") as file:
             file.write(spec.domainname)
-
-
-def disable_imports() -> None:
-    """Disable imports: the root file system is now home's, and no code may be loaded from it."""
-    sys.path.clear()
-    sys.meta_path.clear()
-    sys.path_hooks.clear()
 
 
 def _loopback_up() -> None:

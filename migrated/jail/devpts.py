@@ -11,6 +11,8 @@ import os
 import struct
 from collections.abc import Collection
 
+from migrated.linux.credentials import give_to
+
 INDEX_LIMIT = 512  # to get number N, all lower numbers must be held open at once
 _TIOCGPTN, _TIOCSPTLCK = 0x80045430, 0x40045431
 _TTY_GROUP = 5
@@ -33,9 +35,9 @@ def make_terminal(index: int, uid: int, devpts: str = _DEVPTS) -> tuple[int, int
         for fd in opened:
             os.close(fd)
     fcntl.ioctl(master, _TIOCSPTLCK, bytes(4))
-    path = f"{devpts}/{number}"
-    os.chown(path, uid, _TTY_GROUP)
-    return master, os.open(path, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    slave = os.open(f"{devpts}/{number}", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    give_to(slave, uid, _TTY_GROUP)
+    return master, slave
 
 
 def open_masters(wanted: Collection[int]) -> dict[int, tuple[int, int]]:

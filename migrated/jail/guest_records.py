@@ -175,7 +175,7 @@ class GuestSpec(msgspec.Struct):
     """Home's node ID, if it has one."""
     users: tuple[tuple[int, str], ...] = ()
     """The uids of the process, each with its name at home."""
-    has_other_account: bool = False
-    """A uid of the guest is another user's here.  So it does not get this node's /mfs, which has that user's rights."""
+    private_uid: int = 0
+    """See linux/private_uid.py.  0 if the guest keeps its uid."""
     may_merge_pages: bool = False
     """This node's setting `merge_pages`."""

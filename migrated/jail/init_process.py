@@ -2,11 +2,12 @@
 
 After a fork, parent and child copy each page that they write, also one that the parent had copied from the zygote
 before.  A guest shim therefore forks this process before it does anything else.  Until the order comes, the process
-only waits; it exits when the supervisor closes the socket or dies.
+only waits; it exits when the supervisor closes the socket or dies.  The same holds for the helper that mounts its root.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import socket
@@ -17,15 +18,21 @@ import msgspec
 
 from migrated.criu import libcriu
 from migrated.criu.locate import CriuInstallation
+from migrated.criu.prefork import PreforkedHelper
+from migrated.jail import rootfs
 from migrated.jail.ancestors import AncestorChain, fork_init, run_init
 from migrated.jail.criu_runtime import criu_in_jail
+from migrated.jail.messages import RootMounted, send_event
+from migrated.jail.root_helpers import RootHelper
 from migrated.jail.rootfs import IMAGES_DIR, WORK_DIR
 from migrated.jail.spec import JailSpec
 from migrated.jail.subreaper import Subreaper
-from migrated.linux import seqpacket, syscalls
+from migrated.linux import private_uid, seqpacket, syscalls
 from migrated.linux.cgroup_limits import GuestLimits
 
 _LOG_FILE = "jail.log"
+_MOUNTED = b"mounted"
+_LOWEST_NICE = -20
 
 
 class BuildOrder(msgspec.Struct):
@@ -46,7 +53,7 @@ class InitProcess:
     def __init__(self, keep_fds: Sequence[int] = ()) -> None:
         self.sock, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            self.pid = fork_init()
+            self.pid = _fork_with_own_mounts()
             if self.pid == 0:
                 try:
                     signal.set_wakeup_fd(-1)
@@ -55,14 +62,24 @@ class InitProcess:
                 finally:
                     os._exit(1)
         self._has_order = False
+        self._builder: RootHelper | None = None
+        try:
+            self._builder = RootHelper(self.pid, syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET, _mount_root)
+        except OSError:
+            self.dismiss()
+            raise
 
     def build(self, order: BuildOrder, fuse_fd: int | None, tty_fd: int | None) -> None:
         """Send the order, once.  From then on the caller must end and reap the process.  Raises OSError."""
-        fds = {name: fd for name, fd in (("fuse", fuse_fd), ("tty", tty_fd)) if fd is not None}
+        assert self._builder is not None
+        builder, self._builder = self._builder.hand_over(), None
+        named = ("builder", builder.fileno()), ("fuse", fuse_fd), ("tty", tty_fd)
+        fds = {name: fd for name, fd in named if fd is not None}
         # Init needs neither, and there may be too many for a packet.
         spec = msgspec.structs.replace(order.spec, groups=[], start_ticks={})
         message = {"order": msgspec.to_builtins(msgspec.structs.replace(order, spec=spec)), "fds": [*fds]}
-        seqpacket.send(self.sock, message, [*fds.values()])
+        with builder:
+            seqpacket.send(self.sock, message, [*fds.values()])
         self._has_order = True
 
     def dismiss(self) -> None:
@@ -70,7 +87,52 @@ class InitProcess:
         if not self._has_order and self.sock.fileno() >= 0:
             self.sock.close()
             os.kill(self.pid, signal.SIGKILL)
+            if self._builder is not None:
+                self._builder.dismiss()
             os.waitpid(self.pid, 0)
+
+
+def _fork_with_own_mounts() -> int:
+    """`fork_init`, in a new mount namespace.  The supervisor creates it, so that it belongs to the host's root."""
+    with open("/proc/thread-self/ns/mnt", "rb", buffering=0) as own, contextlib.ExitStack() as opened:
+        opened.callback(os.close, directory := os.open(".", os.O_PATH | os.O_CLOEXEC))
+        syscalls.unshare(syscalls.CLONE_NEWNS)
+        init = -1
+        try:
+            init = fork_init(in_user_namespace=bool(private_uid.chosen()))
+        finally:
+            if init:
+                syscalls.set_namespace(own.fileno(), syscalls.CLONE_NEWNS)
+                os.fchdir(directory)
+    return init
+
+
+def _have_root_mounted(order: BuildOrder, sock: socket.socket, fds: dict[str, int]) -> None:
+    """In init.  Raises OSError."""
+    builder = PreforkedHelper(socket.socket(fileno=fds["builder"]))
+    device = [fds["fuse"]] if "fuse" in fds else []
+    builder.order(msgspec.json.encode(order), [sock.fileno(), *device])
+    for fd in device:
+        os.close(fd)
+    if (said := builder.answer()) != _MOUNTED:
+        raise OSError(said.decode() or "the helper that mounts its root has ended")
+    os.chdir("/")
+
+
+def _mount_root(request: bytes, fds: list[int]) -> bytes:
+    """In the helper.  `fds`: the jail's socket to its supervisor, and the FUSE device, if any."""
+    order, sock = msgspec.json.decode(request, type=BuildOrder), socket.socket(fileno=fds[0])
+    os.umask(0o022)
+    try:
+        if order.spec.has_private_uid:  # CRIU can then give the guest any nice value by raising its own
+            with contextlib.suppress(PermissionError):  # as in a container
+                os.setpriority(os.PRIO_PROCESS, 1, _LOWEST_NICE)
+        rootfs.build(
+            order.spec, fds[1] if fds[1:] else None, order.runtime_dir, lambda: send_event(sock, RootMounted())
+        )
+    except OSError as error:
+        return str(error).encode(errors="replace")
+    return _MOUNTED
 
 
 def _obey(sock: socket.socket) -> None:
@@ -83,7 +145,7 @@ def _obey(sock: socket.socket) -> None:
     limits = GuestLimits(order.spec.limits, order.cgroups)
     limits.join()
     chain = AncestorChain(order.spec, sock, fds.get("tty"), limits.open_memory_group())
-    run_init(chain, fds.get("fuse"), order.runtime_dir, partial(_run_subreaper, order.place))
+    run_init(chain, partial(_have_root_mounted, order, sock, fds), partial(_run_subreaper, order.place))
 
 
 def _run_subreaper(place: CriuInstallation, chain: AncestorChain) -> None:

@@ -15,14 +15,15 @@ import signal
 import socket
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from migrated.criu import libcriu
+from migrated.criu.dump import dump_job
 from migrated.criu.locate import CriuInstallation, find_criu
-from migrated.jail.criu_runtime import prepare_runtime
+from migrated.jail.criu_runtime import criu_in_jail, prepare_runtime
 from migrated.jail.init_process import BuildOrder, InitProcess
 from migrated.jail.messages import (
     JailEvent,
@@ -33,16 +34,19 @@ from migrated.jail.messages import (
     to_json,
 )
 from migrated.jail.needs import JailNeeds
+from migrated.jail.root_helpers import RootHelper
 from migrated.jail.spec import JailSpec
-from migrated.linux import seqpacket
+from migrated.linux import seqpacket, syscalls
 from migrated.linux.cgroup_limits import GuestLimits
 from migrated.linux.guest_cgroup import GuestCgroup
 from migrated.linux.poll import readable
 from migrated.linux.procfs import innermost_id
-from migrated.probe.sched_attributes import Attributes
+from migrated.probe.sched_attributes import Attributes, write_attributes
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
+
+_JAILS_NAMESPACES = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS
 
 
 class Jail:
@@ -62,6 +66,8 @@ class Jail:
         self._init_pidfd = os.pidfd_open(init_pid)  # -1 after `kill` has succeeded
         self._cgroup: GuestCgroup | None = None
         self._limits = GuestLimits()
+        self._dump_job: Callable[[bytes, list[int]], bytes] | None = None
+        self._attributes: Mapping[int, Attributes] = {}
         self._waiting: deque[tuple[dict[str, Any], list[int]]] = deque()
 
     @classmethod
@@ -98,6 +104,7 @@ class Jail:
             init.dismiss()
         jail = cls(spec, init.sock, init.pid)
         jail._cgroup, jail._limits = cgroup, limits
+        jail._dump_job = dump_job(criu_in_jail(place))
         return jail
 
     def fileno(self) -> int:
@@ -107,9 +114,17 @@ class Jail:
     def send(self, op: str, fds: Sequence[int] = (), **arguments: Any) -> None:
         """Like `request`, for the tag and the fields of one."""
         try:
-            seqpacket.send(self.sock, {"op": op, **arguments}, list(fds))
+            with contextlib.ExitStack() as sent:
+                helper = [sent.enter_context(self._start_dump_helper()).fileno()] if op == "dump" else []
+                seqpacket.send(self.sock, {"op": op, **arguments}, [*fds, *helper])
         except OSError as error:
             raise MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.", EXIT_FAILED) from error
+
+    def _start_dump_helper(self) -> socket.socket:
+        assert self._dump_job is not None
+        if self._init_pidfd < 0:
+            raise ProcessLookupError(self.init_pid)
+        return RootHelper(self.init_pid, _JAILS_NAMESPACES, self._dump_job).hand_over()
 
     def request(self, request: JailRequest, fds: Sequence[int] = ()) -> None:
         """Send one request.  Raises MosixError("guest-gone") if the jail has exited."""
@@ -117,11 +132,11 @@ class Jail:
 
     def restore(self, inherited: Mapping[str, int], attributes: Mapping[int, Attributes], needs: JailNeeds) -> None:
         """Request a restore with interception.  `inherited`: descriptors by CRIU's key.  Raises as `request`."""
+        self._attributes = attributes
         request = RestoreBody(
             keys=[*inherited],
             tty_keys=needs.terminal_keys,
             track={**needs.tracked},
-            attributes={**attributes},
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
@@ -198,6 +213,7 @@ class Jail:
             case "gate":
                 try:
                     self._limits.enforce(self.pids())
+                    write_attributes(self.pids(), self._attributes)
                 except (MosixError, OSError) as error:
                     message = to_json(RestoreFailed(str(error)))
         return message, fds

@@ -8,7 +8,6 @@ which is the subreaper in that case.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import signal
@@ -135,7 +134,7 @@ def launch(
         future_pids = range(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
-        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks)
+        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks, is_root=spec.uid == 0)
         watches = watching(watched_fds) + watching_memory(watched_memory) + offset_watch
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)
@@ -196,10 +195,6 @@ def _start(chain: AncestorChain, start: Callable[[], int]) -> int:
     There is no race: CRIU is idle until its driver, which is started later, sends a request.
     """
     worker = start()
-    # CRIU restores oom_score_adj only if it is not 0, so the guest would keep the daemon's value.  A container may
-    # forbid going below its own value.
-    with contextlib.suppress(PermissionError), open(f"/proc/{worker}/oom_score_adj", "wb", buffering=0) as file:
-        file.write(b"0")
     if chain.memory_group is not None:
         os.write(chain.memory_group, str(worker).encode())
     return worker

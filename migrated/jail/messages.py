@@ -15,7 +15,6 @@ import msgspec
 
 from migrated.core.page_runs import Run
 from migrated.linux import seqpacket
-from migrated.probe.sched_attributes import Attributes
 
 
 class _Request(msgspec.Struct, frozen=True, tag_field="op"):
@@ -30,7 +29,6 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     """CRIU's keys that get the jail's terminal."""
     track: dict[str, int | tuple[int, int]] = {}
     """By the key to report its file offset under: a descriptor's number in the guest, or a PID and a number."""
-    attributes: dict[int, Attributes] = {}
     heard: bool = False
     """Whether to intercept system calls; the supervisor must then serve the listener."""
     stats: bool = False
@@ -77,7 +75,10 @@ class SetForeground(_Request, frozen=True, tag="foreground"):
 
 
 class DumpBody(_Request, frozen=True, tag="dump"):
-    """Dump the frozen guest into the directory `name` of `work_dir`.  May carry the socket of a page server."""
+    """Dump the frozen guest into the directory `name` of `work_dir`.
+
+    It may carry the socket of a page server.  `Jail` adds the socket of the helper that runs the dump.
+    """
 
     name: str
     external: list[str] = []

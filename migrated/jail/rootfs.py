@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 import time
 from collections.abc import Callable
 
@@ -35,7 +36,7 @@ DEVPTS_OPTIONS = {"ptmxmode": "0666", "mode": "620", "gid": "5"}  # 5: Debian's 
 
 
 def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mounted: Callable[[], None]) -> None:
-    """Set up the root file system of the calling process, which must be alone in new mount and PID namespaces.
+    """Set up the root file system of the jail whose mount, network and PID namespaces the caller is in.
 
     Without `runtime_dir` the jail has no CRIU, and none of the files in JAIL_DIR.  Closes `fuse_fd`.  Raises OSError.
     """
@@ -53,7 +54,6 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         os.close(fuse_fd)  # while it is open here, requests to a home that is gone would block forever
         on_mounted()  # before the first access, which blocks until the FUSE proxy runs
         syscalls.mount(os.path.join(new_root, INNER_ROOT), new_root, None, syscalls.MS_BIND)
-    mfs = _open_path(spec.mfs) if spec.mfs is not None else None
     for_criu = None if runtime_dir is None else _open_for_criu(spec, runtime_dir)
     old_root = os.open("/", os.O_RDONLY | os.O_DIRECTORY)
     os.chdir(new_root)
@@ -66,17 +66,19 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
     _make_dev()
     if shared is not None:
         _bind(shared, "/dev/shm", _SAFE_FLAGS)  # home's /dev/shm, so that named shared memory follows the process tree
-    if mfs is not None and spec.mfs is not None:
-        if os.path.isdir(spec.mfs):
-            _bind(mfs, spec.mfs, _SAFE_FLAGS)
-        else:
-            os.close(mfs)
     if for_criu is not None:
         _bind_for_criu(*for_criu)
     os.fchdir(old_root)
     syscalls.unmount(".", syscalls.MNT_DETACH)
     os.chdir("/")
     os.close(old_root)
+
+
+def disable_imports() -> None:
+    """Disable imports: the root file system will be home's, and no code may be loaded from it."""
+    sys.path.clear()
+    sys.meta_path.clear()
+    sys.path_hooks.clear()
 
 
 def _open_for_criu(spec: JailSpec, runtime_dir: str) -> tuple[dict[str, int], int]:

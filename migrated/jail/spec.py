@@ -38,7 +38,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     hostname: str = ""
     domainname: str = ""
     root: Literal["mfs", "bind"] = "mfs"
-    mfs: str | None = None  # the host's mount point of /mfs, if the jail gets that mount
+    mfs: str | None = None  # the mount point of /mfs, if the host serves it in the jail
     mfs_at_home: str = ""  # home's mount point of /mfs, if it has one
     ctty: bool = False  # whether the terminal becomes the session's controlling terminal
     lacks_terminal: bool = False  # whether it has a controlling terminal at home that is not relayed
@@ -53,6 +53,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     clocks_ahead_ns: tuple[int, int] = (0, 0)  # how far home's CLOCK_MONOTONIC and CLOCK_BOOTTIME are ahead
     lacks_state: bool = False  # whether the guest shim must add state that CRIU does not restore
     limits: JobLimits = JobLimits()
+    has_private_uid: bool = False  # whether the jail is in a user namespace: see linux/private_uid.py
     has_ipv6: bool = True  # whether home's kernel has IPv6
 
     @property

@@ -18,9 +18,10 @@ import traceback
 import msgspec
 
 from migrated.core.reasons.staying import Why
-from migrated.criu.dump import DumpRequest, RunningDump, start_dump
+from migrated.criu.dump import DumpRequest, RunningDump
 from migrated.criu.error import CriuError, log_tail, plain_reason
 from migrated.criu.locate import CriuInstallation
+from migrated.criu.prefork import PreforkedHelper
 from migrated.criu.restore import GO, LOG_FILE, REFUSE
 from migrated.images import processes
 from migrated.images.eventfd import make_semaphores
@@ -70,9 +71,8 @@ from migrated.jail.messages import (
 )
 from migrated.jail.pipe_owners import chown_pipes
 from migrated.linux import seqpacket, syscalls
-from migrated.linux.fork_with_pid import fork_clear_of
+from migrated.linux.fork_with_pid import keep_clear_of
 from migrated.linux.poll import readable
-from migrated.probe.sched_attributes import Attributes, write_attributes
 from omprotocol.errors import MosixError
 
 _OUTSIDE, _RESTORING, _BARRIER, _RELEASED, _RUNNING, _DEAD = (
@@ -100,7 +100,6 @@ class Subreaper:
         self._dump: tuple[RunningDump, str] | None = None
         self._track: dict[str, int | tuple[int, int]] = {}
         self._tracked: dict[str, int] = {}
-        self._attributes: dict[int, Attributes] = {}
         self._held_signals: list[DeliverSignal | QueueSignal] = []
         self._taken: set[int] = set()
         self._helpers: set[int] = set()
@@ -230,7 +229,7 @@ class Subreaper:
         keys += made
         fds += made.values()  # `run` closes them with the others
         fds = fds + [self.chain.tty_fd or 0] * len(tty_keys)
-        self._track, self._attributes = request.track, request.attributes
+        self._track = request.track
         forget_terminal_session(self.images_dir)
         relocate_ghosts(self.images_dir, self.spec.uid)
         for pid, info in take_pending_sigcont(self.images_dir).items():
@@ -272,7 +271,6 @@ class Subreaper:
         running.close()
         if message.get("at") == "done" and self.state == _RELEASED:
             self.state = _RUNNING
-            write_attributes(self._attributes)
             self._send_event(BodyRestored(self.spec.pid))
             for held in self._held_signals:
                 self._signal(held)
@@ -350,14 +348,15 @@ class Subreaper:
             freeze_cgroup=self._freezer_dir(),
             leave_running=order.leave_running,
             external=order.external,
-            page_server_fd=fds[0] if fds else None,
+            page_server_fd=fds[0] if len(fds) > 1 else None,
             leave_memory=order.unscanned is not None,
             unscanned=order.unscanned or {},
             connections=True,
+            has_private_uid=self.spec.has_private_uid,
             timeout_s=order.timeout_s,
         )
-        taken = self._taken | set(_all_pids())
-        self._dump = start_dump(request, self.place, fork_clear_of(taken, self.spec.children_from)), name
+        keep_clear_of(self._taken | set(_all_pids()), self.spec.children_from)
+        self._dump = RunningDump(request, PreforkedHelper(socket.socket(fileno=os.dup(fds[-1])))), name
 
     def _on_dump_end(self, running: RunningDump, name: str) -> None:
         self._dump = None

@@ -12,6 +12,7 @@ import struct
 from typing import NamedTuple
 
 from migrated.linux.libc import libc
+from migrated.linux.private_uid import swapped
 
 _AT_FDCWD = -100
 _AT_STATX_DONT_SYNC = 0x4000
@@ -44,7 +45,7 @@ def stat_cached(path: str) -> FileStatus:
         raise OSError(code, os.strerror(code), path)
     links, uid, gid, mode, inode, size, seconds, rest, *devices = _STATX.unpack(buffer.raw)
     special, device = os.makedev(*devices[:2]), os.makedev(*devices[2:])
-    return FileStatus(links, uid, gid, mode, inode, special, device, size, seconds * 10**9 + rest)
+    return FileStatus(links, swapped(uid), gid, mode, inode, special, device, size, seconds * 10**9 + rest)
 
 
 def mount_id_at(fd: int, name: bytes = b"") -> int:

@@ -11,12 +11,30 @@ import os
 import random
 from collections.abc import Callable
 
+from migrated.linux import syscalls
+
 HELPER_RUN = 64  # how many PIDs a restore or dump may use for its own processes
 _CHILDREN = 4096
 _NEAR_THE_MIDDLE = (0.35, 0.65)
 _FIRST_HELPER_ID = 400
 DEFAULT_PID_MAX = 32768  # the default pid_max: lower PIDs should be valid on any later host
 _NS_LAST_PID = "/proc/sys/kernel/ns_last_pid"
+
+
+def fork_into(member: int | None) -> int:
+    """fork(2) into the PID namespace of the pidfd `member`, or as PID 1 of a new one.  Raises OSError."""
+    with open("/proc/self/ns/pid", "rb", buffering=0) as own:
+        if member is None:
+            syscalls.unshare(syscalls.CLONE_NEWPID)
+        else:
+            syscalls.set_namespace(member, syscalls.CLONE_NEWPID)
+        child = -1
+        try:
+            child = os.fork()
+        finally:
+            if child:  # for the caller's later children and threads
+                syscalls.set_namespace(own.fileno(), syscalls.CLONE_NEWPID)
+    return child
 
 
 def fork_as(pid: int) -> int:

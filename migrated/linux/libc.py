@@ -12,7 +12,7 @@ from typing import Any, Final
 
 libc: Final = ctypes.CDLL(None, use_errno=True)
 
-libc_holding_gil: Final = ctypes.PyDLL(None)
+libc_holding_gil: Final = ctypes.PyDLL(None, use_errno=True)
 """The same library, without prototypes, for calls during which no other thread may get the interpreter's lock."""
 
 syscall_holding_gil: Final = libc_holding_gil.syscall

@@ -15,6 +15,7 @@ from typing import BinaryIO, NamedTuple
 
 from migrated.core.watched_threads import GROUP_STOPPED
 from migrated.core.x86 import PAGE_BYTES
+from migrated.linux import private_uid
 from omprotocol.proc_stat import ProcStat
 
 TaskPath = int | str
@@ -93,18 +94,24 @@ def stat_path(task: TaskPath) -> str:
 
 def status_fields(task: TaskPath) -> dict[str, str]:
     """All fields of the status file, by name."""
-    return fields_of(_lines(read_proc(task, "status")))
+    return _with_homes_uids(fields_of(_lines(read_proc(task, "status"))))
 
 
 def status_field(task: TaskPath, name: str) -> str:
     """One field of the status file, without parsing the others; empty if there is none."""
-    return _field(read_proc(task, "status"), name)
+    return some_status_fields(task, name)[name]
 
 
 def some_status_fields(task: TaskPath, *names: str) -> dict[str, str]:
     """Like `status_field`, for several fields."""
     text = read_proc(task, "status")
-    return {name: _field(text, name) for name in names}
+    return _with_homes_uids({name: _field(text, name) for name in names})
+
+
+def _with_homes_uids(fields: dict[str, str]) -> dict[str, str]:
+    if "Uid" in fields and private_uid.chosen():
+        fields["Uid"] = "\t".join(str(private_uid.swapped(int(uid))) for uid in fields["Uid"].split())
+    return fields
 
 
 def pending_for_process(task: TaskPath) -> set[int]:

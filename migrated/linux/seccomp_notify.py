@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 from migrated.core import syscall_filter, syscall_table
 from migrated.core.fork_rules import intercepting_forks
+from migrated.core.root_rules import for_user
 from migrated.core.syscall_table import numbers_of
 from migrated.linux import syscalls
 
@@ -76,17 +77,19 @@ def filter_program(
     stats: bool,
     polls: bool = False,
     forks: bool = False,
+    is_root: bool = False,
 ) -> bytes:
     """Build the filter.  With `stats` it intercepts STATS too, with `polls` POLLS, and with `forks` every fork.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
-    threads created on the host.
+    threads created on the host.  `is_root`: see `root_rules`.
     """
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
     }
-    entries = intercepting_forks(syscall_table.entry_for) if forks else syscall_table.entry_for
+    entries = for_user(syscall_table.entry_for, is_root=is_root)
+    entries = intercepting_forks(entries) if forks else entries
     return syscall_filter.compile_filter(members, unborn, frozenset(filter(options.get, options)), entries)
 
 

@@ -16,13 +16,19 @@ from migrated.linux import fs_syscalls
 from migrated.linux.clock import now
 from migrated.linux.procfs import Mount, read_mounts
 from migrated.mfs.protocol.content_digests import recorded_trees
-from migrated.mfs.protocol.mount import detach
+from migrated.mfs.protocol.mount import detach, mount_fuse
 from omprotocol.atomic_file import replace_file
 from omprotocol.timeouts import scaled
 
 KIND: Final = "fuse.mfs"
 _MOUNT_TIMEOUT_S, _MOUNT_POLL_S = scaled(5.0), 0.05
 _STACKED_MOUNTS: Final = 64
+
+
+def mount_cluster_files(fuse_fd: int, mount_point: str) -> None:
+    """Mount a /mfs.  Once it is served, `show_inner_root` must follow.  Raises OSError."""
+    flags = fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV
+    mount_fuse(fuse_fd, mount_point, fsname="mfs", subtype="mfs", flags=flags)
 
 
 def record_mount_point(run_dir: Path, mount_point: str) -> None:
@@ -68,7 +74,7 @@ async def before_leaving_home(run_dir: Path) -> None:
 
 
 def mounted_for(run_dir: Path, at_home: str) -> str | None:
-    """The mount point to bind into a jail.  `at_home`: home's `recorded_mount_point`."""
+    """The mount point of /mfs in a jail.  `at_home`: home's `recorded_mount_point`."""
     path = mounted_here(run_dir)
     return path if at_home == path else None
 

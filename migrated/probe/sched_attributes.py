@@ -22,6 +22,7 @@ from migrated.probe.status import ProcessVanished, is_stop_told, personality_of,
 _NUMBER_BYTES = 32
 _DEFAULT_SLACK_NS = 50_000
 _DEFAULT_CORE_FILTER = 0x33
+_UNKNOWN_SCORE = -1001
 READ_IMPLIES_EXEC = 0x0400000
 """A personality flag that execve(2) clears, so a restored process cannot inherit it through CRIU."""
 
@@ -108,11 +109,16 @@ def needs_other_personality(personality: int, threads: Mapping[int, Attributes])
     return any(one.personality not in (0, personality & ~READ_IMPLIES_EXEC) for one in threads.values())
 
 
-def write_attributes(wanted: Mapping[int, Attributes]) -> None:
-    """Apply the attributes to newly restored threads, as far as this node can.  The caller is root."""
-    for tid, one in wanted.items():
-        restored_by_criu = Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj)
-        change_attributes(tid, restored_by_criu, one)
+def write_attributes(pids: Iterable[int], wanted: Mapping[int, Attributes]) -> None:
+    """Apply the attributes to the threads of newly restored processes, as far as this node can.  Raises OSError.
+
+    The OOM score adjustment is always written: it is the daemon's so far, and root's write also sets its lower bound.
+    """
+    for pid in pids:
+        for tid in map(int, os.listdir(f"/proc/{pid}/task")):
+            one = wanted.get(innermost_id(tid), Attributes())
+            restored = Attributes(policy=one.policy, oom_score_adj=_UNKNOWN_SCORE if tid == pid else one.oom_score_adj)
+            change_attributes(tid, restored, one)
 
 
 def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes]) -> None:

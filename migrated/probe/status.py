@@ -89,6 +89,7 @@ class ProcessStatus(msgspec.Struct, frozen=True):
     kernel_thread: bool
     swap_bytes: int = 0
     file_bytes: int = 0
+    permitted_capabilities: int = 0
 
     @property
     def memory_bytes(self) -> int:
@@ -190,6 +191,7 @@ def read_facts(pid: int) -> ProcessStatus:
         kernel_thread="VmSize" not in status and fields.state not in "ZX",
         swap_bytes=_kilobytes(status.get("VmSwap", "0 kB")),
         file_bytes=_kilobytes(status.get("RssFile", "0 kB")),
+        permitted_capabilities=int(status["CapPrm"], 16),
     )
 
 

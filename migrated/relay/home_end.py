@@ -6,10 +6,10 @@ import contextlib
 import logging
 import os
 import socket
-import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from migrated.linux.credentials import peer_ids
 from migrated.linux.queues import unread_bytes
 from migrated.probe.fds import Descriptor
 from migrated.probe.pipe_peers import OtherEnds
@@ -270,8 +270,7 @@ def type_of(fd: int) -> int:
 def peer_of(fd: int) -> tuple[int, int]:
     """The user and group of the process that created the socket's peer."""
     with socket_of(fd) as sock:
-        _, uid, gid = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-        return uid, gid
+        return peer_ids(sock)[1:]
 
 
 def listens(fd: int) -> bool:

@@ -14,7 +14,7 @@ import socket
 import struct
 from typing import Final
 
-from migrated.linux.credentials import Credentials
+from migrated.linux.credentials import Credentials, as_sender
 from migrated.linux.poll import until_readable, until_writable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.sockets.state import polled, tcp_state
@@ -103,7 +103,7 @@ def peer_user(sock: socket.socket) -> Credentials:
 
 def sent_by(sender: Credentials) -> Ancillary:
     """What a receiver with SO_PASSCRED is to see.  Data from a user must never appear to come from root."""
-    return [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, struct.pack("3i", os.getpid(), sender.uid, sender.gid))]
+    return [as_sender(os.getpid(), sender.uid, sender.gid)]
 
 
 async def _send(sink: socket.socket, data: bytes, fds: bytes, sender: Credentials) -> None:

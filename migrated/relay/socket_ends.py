@@ -20,6 +20,7 @@ import termios
 from collections.abc import Callable
 
 from migrated.linux import kernel_features
+from migrated.linux.credentials import as_sender
 from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.sockets.state import polled
 from migrated.relay.ends import Post, Sink, Source
@@ -112,7 +113,7 @@ class SocketSink(Sink):
         self._sock = sock
         self._is_gone = is_gone
         self._skips_shutdown = False
-        self._sender = [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, struct.pack("3i", *sender))]
+        self._sender = [as_sender(*sender)]
         super().__init__(relay, sock.fileno(), post)
 
     def leave(self) -> None:

@@ -12,12 +12,13 @@ import os
 from functools import partial
 
 from migrated.core.dormant_memory import DormantMapping
+from migrated.core.login_rights import is_privileged
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
 from migrated.linux.guest_cgroup import is_guest
 from migrated.linux.process_title import is_debugger, is_helper
-from migrated.linux.procfs import read_mount_ids
+from migrated.linux.procfs import read_mount_ids, status_field
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
@@ -202,10 +203,24 @@ def _tracer_reasons(facts: ProcessStatus) -> list[Reason]:
     return [Why.BEING_PLACED() if is_helper(facts.tracer_pid, "catcher", "placer") else Why.BEING_MOVED()]
 
 
+def _has_several_uids(facts: ProcessStatus) -> bool:
+    uids = set(facts.uids)
+    if uids == {0} and facts.threads > 1:  # each thread has its own, and only root can change them
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            for tid in os.listdir(f"/proc/{facts.pid}/task"):
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    uids.update(map(int, status_field(f"{facts.pid}/task/{tid}", "Uid").split()))
+    return len(uids) > 1
+
+
 def _class_reasons(facts: ProcessStatus) -> list[Reason]:
     reasons = []
     if facts.policy in _REALTIME_POLICIES:
         reasons.append(Why.REAL_TIME(pid=facts.pid))
+    if _has_several_uids(facts):  # a jail has one private uid, and capabilities hold only in its user namespace
+        reasons.append(Why.SEVERAL_UIDS())
+    elif facts.uid and is_privileged(facts.permitted_capabilities):
+        reasons.append(Why.CAPABILITIES())
     if facts.seccomp:
         reasons.append(Why.SECCOMP())
     if label := confining_label(facts.pid):  # a profile of that name on the host may allow more

@@ -36,8 +36,7 @@ _USAGE: Final = struct.Struct("<Qd")
 class ShimRecord(msgspec.Struct, frozen=True):
     """The shim that a directory belongs to.  `home` is the node whose jobs it serves.
 
-    `has_other_account`: the owner's uid belongs to another account on this host.  `other_accounts`: the names of
-    the two; release c0c5855f does not store them.
+    `has_private_uid`: its jobs have one on this host.  `account`: if not, the declared account that they run as.
     """
 
     owner: JobOwner
@@ -46,8 +45,8 @@ class ShimRecord(msgspec.Struct, frozen=True):
     shim_start_ticks: int
     version: int = _VERSION
     home_id: str = ""
-    has_other_account: bool = False
-    other_accounts: tuple[str, ...] = ()
+    has_private_uid: bool = False
+    account: str = ""
 
     @property
     def is_alive(self) -> bool:
@@ -68,7 +67,14 @@ class JailUsage(NamedTuple):
 
 class _JobList:
     def __init__(
-        self, directory: Path, owner: JobOwner, home: int, home_id: str = "", *, other_accounts: tuple[str, ...] = ()
+        self,
+        directory: Path,
+        owner: JobOwner,
+        home: int,
+        home_id: str = "",
+        *,
+        has_private_uid: bool = False,
+        account: str = "",
     ) -> None:
         self.directory = directory
         self._names: dict[int, str] = {}
@@ -76,9 +82,7 @@ class _JobList:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (directory / "jobs").mkdir()
         start_ticks = stat_fields(os.getpid()).start_ticks
-        record = ShimRecord(
-            owner, home, os.getpid(), start_ticks, _VERSION, home_id, bool(other_accounts), other_accounts
-        )
+        record = ShimRecord(owner, home, os.getpid(), start_ticks, _VERSION, home_id, has_private_uid, account)
         replace_file(directory / _RECORD, msgspec.json.encode(record), 0o600, sync=False)
 
     def _add(self, pid: int, *numbers: int) -> None:
@@ -124,9 +128,12 @@ class StandingRecords(_JobList):
         home: int,
         home_id: str = "",
         *,
-        other_accounts: tuple[str, ...] = (),
+        has_private_uid: bool = False,
+        account: str = "",
     ) -> None:
-        super().__init__(run_dir / STANDING / migration_id, owner, home, home_id, other_accounts=other_accounts)
+        super().__init__(
+            run_dir / STANDING / migration_id, owner, home, home_id, has_private_uid=has_private_uid, account=account
+        )
         self._gate = f"{self.directory}/{GATE}"
         self._usage = JailUsage()
         self._usage_fd = os.open(self.directory / "usage", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

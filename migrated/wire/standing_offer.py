@@ -39,17 +39,12 @@ class StandingOffer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """What the host's daemon tells a new standing shim.  The fields that GuestSpec has too mean the same.
-
-    `account`: the name that the owner's uid had on the host when the offer was admitted.  `other_accounts`: see
-    ShimRecord.
-    """
+    """What the host's daemon tells a new standing shim.  The fields that GuestSpec has too mean the same."""
 
     migration_id: str
     token: str
     protocol: int
     owner: JobOwner
-    account: str
     silence_s: float
     home: int
     home_address: str
@@ -62,8 +57,7 @@ class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
     identity: Identity
     home_id: str = ""
     users: tuple[tuple[int, str], ...] = ()
-    has_other_account: bool = False
-    other_accounts: tuple[str, ...] = ()
+    private_uid: int = 0
 
 
 async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reservation:

@@ -31,7 +31,6 @@ class Invocation:
     with_origin: bool
     is_inexact: bool = False
     are_same_people: bool = False
-    accepts_accounts: bool = False
 
 
 @dataclass(frozen=True)
@@ -170,10 +169,6 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     "leave": Subcommand(
         "", 0, 0, "empty this machine, and take it out of its cluster; it gets a new key", lambda i: _leave(i)
     ),
-    "accounts": Subcommand(
-        "", 0, 0, "name the accounts that share a uid with one on another node, and offer to accept their jobs",
-        lambda i: _accounts(i),
-    ),
     "remove": Subcommand(
         "NODE ...", 1, 256, "shut machines out of the cluster; all others get a new cluster key", lambda i: _remove(i)
     ),
@@ -182,7 +177,7 @@ SUBCOMMANDS: dict[str, Subcommand] = {
 ALIASES = {alias: name for name, subcommand in SUBCOMMANDS.items() for alias in subcommand.aliases}
 _BY_TASK = {
     "every day": "nodes status doctor explain nproc report recover help",
-    "set up the cluster": "invite join leave remove lend nolend accounts key config slurm-config slurm-update",
+    "set up the cluster": "invite join leave remove lend nolend key config slurm-config slurm-update",
     "take a node out of service": "drain undrain stop start expel bring",
     "choose what may move": "block noblock stay nostay lstay nolstay quiet noquiet mfs nomfs",
     "ask about a node": "whois isup getload getspeed getmem getfree getutil",
@@ -240,11 +235,6 @@ def parser() -> CommandParser:
         action="store_true",
         help="with join: declare without asking that accounts with the same name and uid are one person on all nodes",
     )
-    arg_parser.add_argument(
-        "--accept-other-accounts",
-        action="store_true",
-        help="with join and accounts: accept without asking that accounts with one uid can control each other's jobs",
-    )
     return arg_parser
 
 
@@ -260,7 +250,7 @@ def _mosctl(arguments: Sequence[str]) -> int:
         usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
         raise MosixError("usage", f"Usage: {usage}", EXIT_USAGE)
     node = node_number(options.node) if options.node is not None else 0
-    switches = options.json, options.origin, options.inexact, options.same_people, options.accept_other_accounts
+    switches = options.json, options.origin, options.inexact, options.same_people
     return subcommand.act(Invocation(words, node, *switches))
 
 
@@ -342,16 +332,7 @@ def _join(given: Invocation) -> int:
     from moscmd.mosctl.join import join
 
     _require_this_node(given)
-    return join(
-        given.words, given.as_json, are_same_people=given.are_same_people, accepts_accounts=given.accepts_accounts
-    )
-
-
-def _accounts(given: Invocation) -> int:
-    from moscmd.mosctl.accounts import accounts
-
-    _require_this_node(given)
-    return accounts(accepts=given.accepts_accounts, as_json=given.as_json)
+    return join(given.words, given.as_json, are_same_people=given.are_same_people)
 
 
 def _remove(given: Invocation) -> int:

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 from moscmd.command import print_json, printable
-from moscmd.mosctl.accounts import settle
 from moscmd.mosctl.doctor_trials import ANSWER_S
 from moscmd.mosctl.firewall import PORT_CHECKS, firewall_advice
 from moscmd.mosctl.leave import require_consent, what_was_left
@@ -54,11 +53,11 @@ def invite(validity: str, as_json: bool) -> int:
     return EXIT_OK
 
 
-def join(words: list[str], as_json: bool, *, are_same_people: bool = False, accepts_accounts: bool = False) -> int:
+def join(words: list[str], as_json: bool, *, are_same_people: bool = False) -> int:
     """Join this machine to a cluster. Raises MosixError.
 
     `words` is the token, the whole line printed by `invite`, or "-" to read either from standard input.
-    `are_same_people`: see `offer_same_people`.  `accepts_accounts`: see `accounts.settle`.
+    `are_same_people`: see `offer_same_people`.
     """
     line = sys.stdin.readline(1024) if words == ["-"] else " ".join(words)
     token = JoinToken.parse(line.strip().removeprefix("mosctl join").strip())
@@ -91,7 +90,7 @@ def join(words: list[str], as_json: bool, *, are_same_people: bool = False, acce
     failed = _failed_checks(joined["inviter"])
     if as_json:
         facts = {name: status[name] for name in ("node", "address", "key_fingerprint")}
-        facts |= settle(accepts=accepts_accounts, as_json=True) | {"refused_users": _refusals_by(joined["inviter"])}
+        facts["refused_users"] = _refusals_by(joined["inviter"])
         facts |= {"inviter": joined["inviter"], "changed": changed, "left": joined.get("left", []), "failed": failed}
         facts["same_people"] = offer_same_people(is_wanted=are_same_people, as_json=True)
         print_json("join", facts)
@@ -105,12 +104,8 @@ def join(words: list[str], as_json: bool, *, are_same_people: bool = False, acce
         print(printable(f"The check '{one['check']}' of {one['subject']} has failed: {one['text']}."))
     if any(one["check"] in PORT_CHECKS for one in failed):
         print(*firewall_advice(), sep="\n")
-    settle(accepts=accepts_accounts, as_json=False)
-    refusals = _refusals_by(joined["inviter"])
-    for why in refusals:
+    for why in _refusals_by(joined["inviter"]):
         print(f"Node {joined['inviter']} will refuse the jobs of one user: {printable(why)}.")
-    if refusals:
-        print("That holds in both directions: this node refuses the same uids from there, and needs the same remedy.")
     if request("admin.get")["settings"]["stopped"]:
         print("openMosix is stopped here, so it takes no part until you run 'mosctl start'.")
     offer_same_people(is_wanted=are_same_people, as_json=False)
@@ -136,7 +131,7 @@ def _failed_checks(inviter: int) -> list[dict[str, str]]:
     deadline = time.monotonic() + _SETTLING_S
     while True:
         findings = request("doctor", {"node": inviter}, timeout_s=ANSWER_S)["findings"]
-        failed = [one for one in findings if one["state"] == "failed" and one["check"] != "users"]  # see `settle`
+        failed = [one for one in findings if one["state"] == "failed"]
         if time.monotonic() > deadline or not any(one["check"] in PORT_CHECKS for one in failed):
             return failed
         time.sleep(LOOK_S)

@@ -161,15 +161,16 @@ class ProcessSettings:
         """One row per local process for `mps`: location, nmigs, lock, usage if migrated, and optionally cantmove.
 
         For a guest, `guest` is its home node and `home_pid` its PID there. `jail_of` is that home node for every
-        process in a guest's jail. `part_of` marks a deputy's proxy child or witness, which has its job's command line.
-        If given, `only` limits the rows, and `to_survey` those that get cantmove.
+        process in a guest's jail, and `home_uid` the guest's uid there. `part_of` marks a deputy's proxy child or
+        witness, which has its job's command line. If given,
+        `only` limits the rows, and `to_survey` those that get cantmove.
         """
         away = {pid: process for process in self._migration.away() for pid in process.tree}
         paused, moved = self.paused(), self._migration.moved()
         guests = {guest.pid: guest for guest in self._migration.guests()}
         no_jail = ("", process_facts.pid_namespace(os.getpid()))
-        homes = ((process_facts.pid_namespace(guest.pid), guest.home) for guest in guests.values())
-        jails = {namespace: home for namespace, home in homes if namespace not in no_jail}
+        spaces = ((process_facts.pid_namespace(guest.pid), guest) for guest in guests.values())
+        jails = {namespace: guest for namespace, guest in spaces if namespace not in no_jail}
         rows: list[dict[str, Any]] = []
         pids = process_facts.all_pids() if only is None else list(filter(process_facts.exists, only))
         locked = {who.pid: who for who, rules in self._table.all().items() if rules.lock}
@@ -187,8 +188,8 @@ class ProcessSettings:
                 rows[-1]["paused"] = True
             if pid in parts:
                 rows[-1]["part_of"] = parts[pid]
-            if jails and (home := jails.get(process_facts.pid_namespace(pid))):
-                rows[-1]["jail_of"] = home
+            if jails and (jailed := jails.get(process_facts.pid_namespace(pid))):
+                rows[-1] |= {"jail_of": jailed.home, "home_uid": jailed.uid}
         asked = [row for row in rows if row["where"]][:MAX_ASKED]
         placed, uses = await asyncio.gather(
             self.placed_use({row["where"] for row in rows if row["where"] and away[row["pid"]].is_placed}),

@@ -8,7 +8,6 @@ from typing import Annotated, Literal
 import msgspec
 
 from balancer.allowance import Allowance
-from migrated.core.accepted_accounts import AcceptedAccounts
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.daemon.hosting import GUEST_PORTS
@@ -54,7 +53,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
     time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
     `unequal_processors`: whether processes move to and from processors that differ in other features too.
-    `accept_other_accounts`: whether a guest's uid may belong to another account here, or between which names.
+    `accept_other_accounts`: has no effect; `mosctl join` of earlier releases wrote it.
     `pause_for_ids`: whether the machine may be paused while a returning child or thread gets its id.
     `merge_pages`: whether KSM may merge the data that guests have inherited.
     `compress_memory`: whether the memory of our processes may be compressed on a slow link.
@@ -76,7 +75,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     incremental_points: bool = _RECOVERY.is_incremental
     hold_output_s: Annotated[float, msgspec.Meta(ge=0, le=3600)] = _RECOVERY.hold_s
     unequal_processors: bool = True
-    accept_other_accounts: AcceptedAccounts = False
+    accept_other_accounts: bool | tuple[str, ...] = False
     recover_inexact: bool = _RECOVERY.may_be_inexact
     pause_for_ids: bool = True
     merge_pages: bool = False

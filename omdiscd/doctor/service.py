@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
-from migrated.core.accepted_accounts import AcceptedAccounts
 from migrated.core.same_people import SamePeople
+from migrated.linux.user_namespace import why_unavailable
 from omdiscd import __version__
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.membership import Membership
@@ -29,7 +29,7 @@ from omdiscd.doctor.absent import check_absent, check_overheard, check_strangers
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import check_machine
 from omdiscd.doctor.overhearing import overhear
-from omdiscd.doctor.people import check_people
+from omdiscd.doctor.people import check_people, check_users
 from omdiscd.io.client_work import while_wanted
 from omdiscd.io.interfaces import interface_names, present_interfaces
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -56,7 +56,8 @@ OVERHEARING_MAX_S = 30.0
 class Probed(msgspec.Struct):
     """Another node's answer to a probe: the paths on which it heard us, its accounts, and its test of our ports.
 
-    `untried` is why it could not make that test, or empty.  `accepted`: its `accept_other_accounts`.
+    `untried` is why it could not make that test, or empty.
+    `lacks_private_uids`: why it cannot give guests a private uid, or empty; None if its release gives none.
     `times_s`: its time of day when it got the probe, and when it answered.
     """
 
@@ -65,9 +66,9 @@ class Probed(msgspec.Struct):
     tried: Tried
     untried: str
     has_seeds: bool = False
-    accepted: AcceptedAccounts = False
     times_s: tuple[float, float] | None = None
     same_people: SamePeople | None = None
+    lacks_private_uids: str | None = None
 
 
 class Doctor:
@@ -221,10 +222,9 @@ class Doctor:
         heard = self._membership.paths_heard(member.node, began)
         there = await self._ports.try_ports(member.node, is_thorough=True)
         untried = [f"it could not try the ports of this node: {probed.untried}"] if probed.untried else []
-        network, theirs = self._node.config.network, self._node.profile_of(member.node)
-        accepts_all = theirs is not None and theirs.accepts_other_accounts
+        network = self._node.config.network
         return [
-            *verdicts.accounts(users, probed.users, are_accepted=accepts_all or probed.accepted),
+            check_users(probed.lacks_private_uids, probed.same_people or False, users, probed.users),
             check_people(member.node, probed.same_people, users, probed.users),
             clocks,
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
@@ -244,11 +244,10 @@ class Doctor:
         except MosixError as error:
             tried, untried = [], error.message
         users = await asyncio.to_thread(_ordinary_users)
-        accepted = self._migration.accepted_accounts
         times_s = asked_s, time.time()
         declared = self._node.config.accounts.same_people
         return msgspec.structs.asdict(
-            Probed(heard, users, tried, untried, self._has_seeds, accepted, times_s, declared)
+            Probed(heard, users, tried, untried, self._has_seeds, times_s, declared, why_unavailable())
         )
 
     async def _send_beacons(self, node: int) -> None:

@@ -7,7 +7,6 @@ from typing import Annotated
 
 import msgspec
 
-from migrated.core.accepted_accounts import AcceptedAccounts, accepts
 from migrated.core.compatibility import CLOCK_TOLERANCE_S, Profile, crossing_waiver, dotted
 from migrated.core.processor import lacking
 from omdiscd.configuration.config import NetworkSection
@@ -75,30 +74,6 @@ def _processors(own: Profile, theirs: Profile, obstacle: str) -> Finding:
     differences = [f"{who} lacks {', '.join(names)}" for who, names in lacks.items() if names]
     remedy = ["a process that needs one of these is moved"] if differences and theirs.catches_sigill else []
     return Finding("processor", "ok", "; ".join(["processes can run on both", *differences, *remedy]))
-
-
-def accounts(own: UserNames, theirs: UserNames, *, are_accepted: AcceptedAccounts = False) -> list[Finding]:
-    """The check `users`. An account that only one node has is no failure: a guest needs none on its host.
-
-    `are_accepted`: the other node's `accept_other_accounts`.
-    """
-    name_there, uid_there = dict(reversed(theirs)), {name: uid for uid, name in theirs}
-    conflicts: list[str] = []
-    accepted: list[str] = []
-    for uid, name in dict(reversed(own)).items():  # as getpwuid(3), the first name of a uid
-        found = accepted if accepts(are_accepted, (name, name_there.get(uid, name))) else conflicts
-        if uid_there.get(name, uid) != uid:
-            found.append(f"{name} is uid {uid} here and {uid_there[name]} there")
-        elif name_there.get(uid, name) != name:
-            found.append(f"uid {uid} is {name} here and {name_there[uid]} there")
-    shown = conflicts or accepted
-    more = f" and {len(shown) - _SHOWN} more" if len(shown) > _SHOWN else ""
-    differences = f"{', '.join(shown[:_SHOWN])}{more}"
-    if accepted and not conflicts:
-        return [Finding("users", "ok", f"{differences}; that node accepts other accounts")]
-    remedy = "give each user the same uid on all nodes (usermod -u), or run 'mosctl accounts' as root"
-    failure = f"{differences}; {remedy}"
-    return judged("users", [failure] if conflicts else [], "names and uids agree")
 
 
 def clocks(own_s: tuple[float, float], theirs_s: tuple[float, float] | None) -> Finding:

@@ -154,7 +154,7 @@ def remote_directory(service: AdminService) -> Numbered:
 def _guest(service: AdminService, guest: GuestHere) -> Fixed:
     def go(visitor: Visitor, text: str) -> None:
         to = _destination(service, "goto", text)
-        if not visitor.is_admin and visitor.uid != guest.uid:
+        if not visitor.is_admin and visitor.uid != process_facts.owner(guest.pid):
             raise MosixError("permission", f"Permission denied: guest {guest.pid} belongs to another user.", 3)
         service.start_move_of_guest(guest.pid, to)
 

@@ -44,7 +44,6 @@ from omdiscd.joining.protocol import (
     Terms,
     require_root,
 )
-from omdiscd.joining.shared_uids import SharedUids
 from omdiscd.joining.toml_editing import network_keys, with_network_keys
 from omprotocol import cluster_key, peer
 from omprotocol.certificates import Identity
@@ -76,7 +75,6 @@ class Joining:
         self._node = node
         self._settings = settings
         self._restart = restart
-        self._shared_uids = SharedUids(node, restart.reread, restart.now)
         self._declaring = Declaring(node, restart.reread, restart.now)
         self._lending_switch = LendingSwitch(node, restart.reread, restart.now)
 
@@ -85,7 +83,6 @@ class Joining:
         verbs.add("cluster.join", self._join, "owner")  # these three handlers require root
         verbs.add("cluster.leave", self._leave, "owner")
         verbs.add("cluster.seed", self._seed, "owner")
-        self._shared_uids.register(verbs, peer_verbs)
         self._declaring.register(verbs, peer_verbs)
         self._lending_switch.register(verbs)
 

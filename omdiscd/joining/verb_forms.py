@@ -14,20 +14,6 @@ class SeedResult(TypedDict):
     changed: Annotated[list[str], "the paths that were written"]
 
 
-class UidOfTwoAccounts(TypedDict):
-    uid: int
-    name: Annotated[str, "its account on this node"]
-    node: int
-    other: Annotated[str, "its account on `node`"]
-    is_accepted: Annotated[bool, "by both nodes"]
-    obstacle: Annotated[str, "the setting that keeps this verb from accepting it; otherwise empty"]
-
-
-class AccountsResult(TypedDict):
-    shared: Annotated[list[UidOfTwoAccounts], "as they were before this request"]
-    unasked: Annotated[list[int], "the members that have not named their accounts"]
-
-
 class SamePeopleOnNode(TypedDict):
     node: int
     is_in_force: Annotated[bool, "false until its daemon has restarted"]
@@ -125,13 +111,6 @@ FORMS = {
             "keep_interface": VerbArgument(bool, "also store the interface that the daemon was started with"),
             "keep_members": VerbArgument(bool, _KEEP_MEMBERS),
         },
-        is_for_root=True,
-    ),
-    "cluster.accounts": VerbForm(
-        "Lists the uids that belong to different accounts here and on another node. Adds the names of those in "
-        "`accept` to `accept_other_accounts` on both nodes, whose daemons then restart.",
-        AccountsResult,
-        {"accept": VerbArgument(list[dict[str, int | str]], "entries of `shared`")},
         is_for_root=True,
     ),
     "cluster.same_people": VerbForm(

@@ -21,8 +21,9 @@ from migrated.core.compatibility import Profile, crossing_waiver, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
 from migrated.core.recall import Cause
-from migrated.daemon.admission import account_conflict, offered_uids
+from migrated.daemon.admission import offered_uids
 from migrated.daemon.arguments import find_node, find_process, find_process_or_deputy
+from migrated.daemon.guest_uids import NoUidForGuest, uid_for_guest
 from migrated.daemon.refusal import refusal
 from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
@@ -122,7 +123,6 @@ class Migration:
             form.lease_s, form.grace_s, form.carry_cpu_time, form.recovery, form.pause_for_ids, form.compress_memory
         )
         self._accepts_root = form.accept_root
-        self.accepted_accounts = form.accept_other_accounts
         self._facts = _Facts(node, form)
         self.service = MigrationService(self._facts, self._veto, terms, (form.first_port, form.last_port))
         self.guest_ports = range(form.first_port, form.last_port + 1)
@@ -137,10 +137,13 @@ class Migration:
     def _refusal_of_root(self, uids: Sequence[object]) -> str:
         return f"node {self._node.number} takes no processes of root" if 0 in uids and not self._accepts_root else ""
 
-    def refusal_of_user(self, uid: int, name: str, home: int) -> str:
-        """Why this node takes no process of that user of node `home`, or "".  Blocks on the name service."""
-        users, accepted = ((uid, name),), self.accepted_accounts
-        return self._refusal_of_root([uid]) or account_conflict(users, home, self._node.number, accepted)
+    def refusal_of_user(self, uid: int, name: str) -> str:
+        """Why this node takes no process of that user of another node, or "".  Blocks on the name service."""
+        try:
+            uid_for_guest([(uid, name)], self._node.number, self._facts.same_people)
+        except NoUidForGuest as refusal:
+            return str(refusal)
+        return self._refusal_of_root([uid])
 
     def refusal_of_guests(self) -> str | None:
         """Why this node takes no guests now, or None."""
@@ -548,7 +551,7 @@ class _Facts:
         self._node = node
         self.may_merge_pages = form.merge_pages
         self.waived = form.waive_cpu_features
-        self.accepted_accounts = form.accept_other_accounts
+        self.same_people = node.config.accounts.same_people
         self.profile = node.profile_of(node.number) or Profile()
 
     @property

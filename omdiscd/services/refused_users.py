@@ -36,7 +36,7 @@ class _UserRefusals(msgspec.Struct):
 class RefusedUsers:
     """A service (see `omdiscd.cluster.service.Service`).  `refusal_of`: see `Migration.refusal_of_user`."""
 
-    def __init__(self, node: ThisNode, refusal_of: Callable[[int, str, int], str]) -> None:
+    def __init__(self, node: ThisNode, refusal_of: Callable[[int, str], str]) -> None:
         self._node = node
         self._refusal_of = refusal_of
         self._answers: dict[int | None, tuple[float, dict[int, list[str]]]] = {}
@@ -75,12 +75,12 @@ class RefusedUsers:
         except (MosixError, msgspec.ValidationError):  # it is silent, or its release does not know the verb
             return []
 
-    async def _asked(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+    async def _asked(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         try:
             users = msgspec.convert(args, _UsersInQuestion).users
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The list of users is not valid: {error}.", EXIT_USAGE) from None
-        reasons = await asyncio.to_thread(lambda: [self._refusal_of(uid, name, peer.node) for uid, name in users])
+        reasons = await asyncio.to_thread(lambda: [self._refusal_of(uid, name) for uid, name in users])
         return {"reasons": [why for why in reasons if why]}
 
 

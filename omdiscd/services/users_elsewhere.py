@@ -81,16 +81,16 @@ class UsersElsewhere:
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The request names no valid user: {error}.", EXIT_USAGE) from None
         caller = await self._caller(user, peer)
-        if _is_stranger(caller) and "pid" in inner:
+        if not caller.is_admin and "pid" in inner:
             rows = (await self._verbs.handle(caller, "process.table", {"pid": inner["pid"]}))["rows"]
-            if any(_is_guest_of(row, user, peer) for row in rows):
-                caller = Caller(user.uid, NOBODY, 0, report=peer.progress)
+            if own := [row for row in rows if _is_guest_of(row, user, peer)]:
+                caller = Caller(own[0]["uid"], NOBODY, 0, report=peer.progress)
         if verb in STEERING:
             if why_not := self._steering_refusal():
                 raise MosixError("permission", why_not, EXIT_REFUSED)
             check_steering(caller, inner)
         answer = await self._verbs.handle(caller, verb, inner)
-        if verb == "process.table" and _is_stranger(caller):
+        if verb == "process.table" and not caller.is_admin:
             own = [row for row in answer["rows"] if _is_guest_of(row, user, peer)]
             await asyncio.to_thread(_show_to_owner, own, is_for_sending=inner.get("guests") == "only")
         if verb == "process.table" and (why_not := self._steering_refusal()):
@@ -110,16 +110,13 @@ class UsersElsewhere:
         return f"Node {self._node.number} does not let users of other nodes control its processes ([steering])."
 
 
-def _is_stranger(caller: Caller) -> bool:
-    return caller.uid == NOBODY and not caller.is_admin
-
-
 def _is_guest_of(row: dict[str, Any], user: AskedUser, peer: PeerCaller) -> bool:
-    return bool(row["uid"] == user.uid and peer.node in (row["guest"], row["jail_of"]))
+    """A guest has a private uid here.  The other processes in its jail are root's."""
+    return bool(row["uid"] and (row["jail_of"], row["home_uid"]) == (peer.node, user.uid))
 
 
 def _show_to_owner(rows: list[dict[str, Any]], *, is_for_sending: bool) -> None:
-    """Complete the rows of a stranger's own guests, which were listed as another user's.  Blocks."""
+    """Complete the rows of a user's own guests, which were listed as another user's.  Blocks."""
     for row in rows:
         with contextlib.suppress(OSError):  # it has ended
             row["command"] = command_line(row["pid"]) or row["name"]

@@ -173,9 +173,9 @@ def _refusing_nodes(rows: Mapping[int, _Row]) -> Iterator[Trouble]:
     if refusing := [node for node, row in rows.items() if row["refused_users"]]:
         first, *others = rows[refusing[0]]["refused_users"]
         conflict, _, remedy = first.partition("; ")
-        more = f", and {len(others)} more uids differ" if others else ""
+        more = f", and refuses {len(others)} more users" if others else ""
         title = _sentence(refusing, rows, "refusing the jobs of some users")
-        cause = f"The accounts differ: {conflict}{more}."
+        cause = f"{conflict[:1].upper()}{conflict[1:]}{more}."
         yield Trouble("warning", title, cause, f"{remedy[:1].upper()}{remedy[1:]}.", tuple(refusing), "doctor")
 
 

@@ -50,6 +50,8 @@ class Why(Catalog):
         "It can move with a normal policy: chrt --other --pid 0 {pid}.",
         "rt_sched",
     )
+    SEVERAL_UIDS = "it has several user ids", "It can move once its real, effective and saved user ids are equal."
+    CAPABILITIES = "it has capabilities, which a host does not grant to an ordinary user", _START_THERE
     SECCOMP = "seccomp filter", _START_THERE
     LANDLOCK = "confined by Landlock", _START_THERE
     MDWE = "confined by PR_SET_MDWE (no memory that is both writable and executable)", _START_THERE

@@ -1,4 +1,4 @@
-"""Notices that a uid has changed hands under a standing jail, which was admitted by the uid's names on both nodes."""
+"""Notices that a uid has changed hands under a standing jail whose jobs run as a declared account."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from migrated.linux.credentials import account_name
 
 
 class AdmittedAccount:
-    """`name`: the account that had `uid` on this node at the admission, or ""."""
+    """`name`: that account, which had `uid` at the admission; "" if there is none to watch."""
 
     def __init__(self, uid: int, name: str) -> None:
         self._uid, self._name = uid, name
@@ -17,6 +17,6 @@ class AdmittedAccount:
 
     async def check(self) -> str:
         """Ask the name service, and return `change`."""
-        if (name := await asyncio.to_thread(account_name, self._uid)) != self._name:
+        if self._name and (name := await asyncio.to_thread(account_name, self._uid)) != self._name:
             self.change = f"uid {self._uid} now belongs to {name or 'no account'} there"
         return self.change

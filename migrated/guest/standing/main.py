@@ -31,15 +31,16 @@ def main() -> int:
     """Run one standing shim to its end."""
     standing = msgspec.json.decode(sys.stdin.buffer.read(), type=StandingSpec)
     set_title("standing", f"for user {standing.owner.uid} of node {standing.home}")
-    set_up_shim()
     run_dir, spec = Path(standing.run_dir), _guest_spec(standing)
+    set_up_shim(spec)
     records = StandingRecords(
         run_dir,
         standing.migration_id,
         standing.owner,
         standing.home,
         standing.home_id,
-        other_accounts=standing.other_accounts,
+        has_private_uid=bool(spec.private_uid),
+        account=_declared_account(spec),
     )
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
@@ -56,12 +57,17 @@ async def _serve(
         if link is None:
             root.end()
         else:
-            account = AdmittedAccount(standing.owner.uid, standing.account)
+            account = AdmittedAccount(spec.uid, _declared_account(spec))
             await StandingShim(spec, standing.owner, account, link, root, records, ports.pages).run()
+
+
+def _declared_account(spec: GuestSpec) -> str:
+    """The account of this node whose uid the jobs have; "" if they have a private uid, or root's."""
+    return dict(spec.users)[spec.uid] if spec.uid and not spec.private_uid else ""
 
 
 def _guest_spec(standing: StandingSpec) -> GuestSpec:
     """What all jobs have in common.  PID 0 stands for the jail."""
     shared = msgspec.structs.asdict(standing)
-    del shared["owner"], shared["account"], shared["other_accounts"]
+    del shared["owner"]
     return GuestSpec(**shared, pages_from=standing.home, uid=standing.owner.uid, pid=0, command="")

@@ -21,6 +21,7 @@ from migrated.core.lease import GuestLease, LeaseAction
 from migrated.core.reasons.placing import NotPlaced
 from migrated.core.recall import Cause
 from migrated.guest.connections import CONNECT_TIMEOUT_S, until_given_up
+from migrated.guest.covers.cluster_mount import ClusterMount
 from migrated.guest.covers.kernel_mounts import KernelMounts, proc_covers
 from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.lease import LeaseKeeper
@@ -29,14 +30,13 @@ from migrated.guest.root import GuestRoot
 from migrated.guest.standing.admitted_account import AdmittedAccount
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.guest.standing.temporaries import JailTemporaries
-from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.served_paths import with_ancestor
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
 from migrated.mfs.client.held_requests import HeldRequests
-from migrated.mfs.mount_point import device_at, recorded_mount_point, recorded_settings, until_mounted
+from migrated.mfs.mount_point import mounted_here, recorded_mount_point, recorded_settings, until_mounted
 from migrated.probe.maps import read_status
 from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
@@ -78,11 +78,10 @@ class StandingShim:
         self._links = JobLinks(link)
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
         self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
-        self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
-        self._mfs_changes = ClusterChanges(partial(self._enter_mount, Cause.SYSTEM_CALL))
+        self._mfs = ClusterMount(lambda cause: partial(self._enter_mount, cause))
         self._kernel = KernelMounts(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._may_have_mfs = False
-        self._mfs_device: int | None = None
+        self._has_mfs = False
         self._mfs_settings = recorded_settings(Path(spec.run_dir))
         self._shared: StandingSite | None = None
         self._kinds: list[JobSides] = []
@@ -107,8 +106,7 @@ class StandingShim:
     async def _build(self, order: BuildJail) -> StandingJail | None:
         """Build the jail.  If that fails, tell home and return None."""
         run_dir, here_ns = Path(self._spec.run_dir), uptimes_ns()
-        is_same_path = bool(order.mfs_at_home) and order.mfs_at_home == recorded_mount_point(run_dir)
-        self._may_have_mfs = is_same_path and not self._spec.has_other_account
+        self._may_have_mfs = bool(order.mfs_at_home) and order.mfs_at_home == recorded_mount_point(run_dir)
         spec = StandingJailSpec(
             mid=self._spec.migration_id,
             work_dir=str(self._records.directory / "jail"),
@@ -119,7 +117,7 @@ class StandingShim:
             mfs=await until_mounted(run_dir) if self._may_have_mfs else None,
             for_compilers=order.for_compilers,
         )
-        self._mfs_device = device_at(spec.mfs) if spec.mfs else None
+        self._has_mfs = spec.mfs is not None
         try:
             self._jail = jail = StandingJail(spec)
             if (held := self._root.held) is not None:
@@ -134,10 +132,7 @@ class StandingShim:
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             await self._kernel.cover(jail.init_pid, has_proc=False)
             jail.proc_covers = proc_covers()
-            if spec.mfs is not None:
-                await self._mfs_changes.listen(self._spec, jail.init_pid)
-            elif order.mfs_at_home:
-                await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
+            await self._mfs.cover(self._spec, jail.init_pid, order.mfs_at_home, is_served=spec.mfs is not None)
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
             kinds = await asyncio.to_thread(lambda: [(resource, resource.placed(site)) for resource in RESOURCES])
             self._kinds = [sides for kind, sides in kinds if not (spec.for_compilers and kind in NOT_FOR_COMPILERS)]
@@ -221,7 +216,9 @@ class StandingShim:
         run_dir = Path(self._spec.run_dir)
         if recorded_settings(run_dir) != self._mfs_settings:
             return "its [mfs] settings have changed"
-        if self._may_have_mfs and not self._jobs and device_at(recorded_mount_point(run_dir)) != self._mfs_device:
+        if not self._may_have_mfs or self._jobs:
+            return ""
+        if self._mfs.is_dead or self._has_mfs != (mounted_here(run_dir) is not None):
             return "its /mfs has been mounted or unmounted since the jail was built"
         return ""
 
@@ -261,7 +258,6 @@ class StandingShim:
         self._kernel.close()
         if self._jail is not None:
             self._jail.kill()
-        self._mfs_changes.close()
         if self._shared is not None:
             self._shared.close()
         if self._temporaries is not None:

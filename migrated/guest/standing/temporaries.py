@@ -25,7 +25,7 @@ from migrated.guest.covers.recall_mount import in_jail
 from migrated.jail.standing.packets import SPAWNER_DIR
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.linux import syscalls
-from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.credentials import Credentials, acting_as, give_to
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded
@@ -111,7 +111,7 @@ class JobTemporaries(GuestSide):
 
     def adapt(self, program: ProgramStart) -> ProgramStart:
         """Give the directory to the job's user, and return the description with its TMPDIR.  Raises OSError."""
-        os.fchown(self._fd, program.owner.uid, program.owner.gid)
+        give_to(self._fd, program.owner.uid, program.owner.gid)
         others = [entry for entry in program.environment if not entry.startswith(b"TMPDIR=")]
         return replace(program, environment=[*others, os.fsencode(f"TMPDIR={self._jail.link}")])
 

@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 import msgspec
 
 from migrated.jail import rootfs
-from migrated.jail.ancestors import disable_imports, set_host_names
+from migrated.jail.ancestors import set_host_names
 from migrated.jail.messages import (
     BuildFailed,
     ProcOpened,
@@ -54,7 +54,7 @@ def _build(spec: JailSpec, fuse_fd: int | None, sock: socket.socket) -> None:
     namespaces = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS
     syscalls.unshare(namespaces | CLONE_NEWTIME)
     advance_clocks(spec.clocks_ahead_ns)
-    disable_imports()
+    rootfs.disable_imports()
     rootfs.build(spec, fuse_fd, None, lambda: send_event(sock, RootMounted()))
     set_host_names(spec)
     _reset_attributes()

@@ -28,7 +28,7 @@ DESCRIPTORS_MAX: Final = 64
 SIGINFO_BYTES: Final = 128
 _WORDS_MAX, _RLIMITS, _NONE = (1 << 17) - 2, 16, -1
 _PID_MAX, _ID_MAX, _GROUPS_MAX, _FD_MAX = 1 << 22, (1 << 32) - 2, 65536, 1 << 20
-_REQUEST: Final = struct.Struct(f"=13q4Q5q3q14q8q{2 * _RLIMITS}q")
+_REQUEST: Final = struct.Struct(f"=13q4Q6q3q14q8q{2 * _RLIMITS}q")
 _DESCRIPTOR: Final = struct.Struct("=6qQ")
 _COVER: Final = struct.Struct("=2q")
 _COMMAND: Final = struct.Struct(f"=5q{SIGINFO_BYTES}s")
@@ -78,6 +78,7 @@ class JobSetting:
     tasks_fds: Sequence[int] = ()  # the `tasks` files of groups of version 1
     given: Mapping[int, int] = field(default_factory=dict)
     devpts_fd: int | None = None
+    users_fd: int | None = None  # the user namespace, if the job has a private uid
     terminal_path: bytes = b""
     proc_covers: Mapping[str, str] = field(default_factory=dict)
 
@@ -187,7 +188,7 @@ def _header(start: ProgramStart, setting: JobSetting, request: _Request) -> list
     parent = setting.children.start if needs_launcher(start) else max(start.ppid, 1)
     descriptors = b"".join(_descriptor(one, start, setting, request) for one in start.descriptors)
     covers = _proc_covers(setting, request)
-    slots = [request.slot(fd) for fd in (setting.go_fd, setting.cgroup_fd, setting.devpts_fd)]
+    slots = [request.slot(fd) for fd in (setting.go_fd, setting.cgroup_fd, setting.devpts_fd, setting.users_fd)]
     slots += len(request.fds), len(request.fds) + len(setting.tasks_fds)
     request.fds += setting.tasks_fds
     return [

@@ -54,6 +54,7 @@ from migrated.jail.standing.packets import (
     encode_command,
 )
 from migrated.linux.poll import readable
+from migrated.linux.private_uid import with_swapped_sender
 from migrated.linux.procfs import innermost_id
 from migrated.probe.sched_attributes import Attributes, change_attributes
 from migrated.probe.status import ProcessVanished, descendants
@@ -135,6 +136,7 @@ class PlacedJob:
             case KillBody():
                 return encode_command(SpawnerOp.SIGNAL, turn, pid, signal.SIGKILL)
             case QueueSignal(siginfo=info) if len(info) == SIGINFO_BYTES:
+                info = with_swapped_sender(info)  # the spawner is outside the job's user namespace
                 return encode_command(SpawnerOp.QUEUE, turn, pid, signal_number(info), sender_uid(info), info)
             case SetForeground() if not self.spec.leads_terminal:  # a session leader manages the foreground itself
                 leader = self.spec.pgid if request.value else self.spec.sid

@@ -44,7 +44,7 @@ struct cover { place file, target; };
 struct request {
     long pid, ppid, pgid, sid, parent, uid, gid, umask, nice, personality, no_new_privileges, is_foreground, spare_fd;
     unsigned long blocked, ignored, inheritable, ambient;
-    slot go, cgroup, devpts, first_tasks_file, tasks_files_end;
+    slot go, cgroup, devpts, users, first_tasks_file, tasks_files_end;
     place directory, path, terminal;
     struct span last_pid, groups, filter, arguments, environment, descriptors, covers;
     struct version program, script;
@@ -161,6 +161,15 @@ static void set_capabilities(void) {
         if (job.ambient >> number & 1) must("set the capabilities", CALL(prctl, PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, number));
 }
 
+/* The bounding set starts full there, and is made the same as before. */
+static void enter_user_namespace(void) {
+    unsigned long dropped = 0;
+    for (int number = 0; number < 64; number++) dropped |= (unsigned long)!CALL(prctl, PR_CAPBSET_READ, number) << number;
+    must("enter the user namespace", CALL(setns, FD(job.users), CLONE_NEWUSER));
+    for (int number = 0; number < 64; number++)
+        if (dropped >> number & 1) must("set the capabilities", CALL(prctl, PR_CAPBSET_DROP, number));
+}
+
 static void become_user(void) {
     for (int resource = 0; resource < RLIMITS; resource++)
         must("set a resource limit", CALL(setrlimit, resource, &job.rlimits[resource]));
@@ -203,9 +212,10 @@ static __attribute__((noreturn)) void be_job(void) {
     else if (job.pgid && job.pgid != job.sid) must("join the process group", CALL(setpgid, 0, job.pgid));
     if (job.is_foreground) must("enter the foreground", CALL(ioctl, state.terminal, TIOCSPGRP, &job.pgid));
     while (CALL(getppid, 0) != job.ppid) CALL(sched_yield, 0); /* an orphan's parent is about to leave */
+    must("set the nice value", CALL(setpriority, PRIO_PROCESS, 0, job.nice));
+    if (job.users != NONE) enter_user_namespace();
     arrange_descriptors();
     for (int signo = 1; signo <= SIGNALS; signo++) set_ignored(signo, job.ignored >> (signo - 1) & 1);
-    must("set the nice value", CALL(setpriority, PRIO_PROCESS, 0, job.nice));
     must("set the personality", CALL(personality, job.personality));
 
     /* Only root may install a filter without no_new_privs. */

@@ -37,7 +37,8 @@ from migrated.jail.standing.packets import JobSetting, encode_request, needs_lau
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.syscalls import placed_filter
 from migrated.jail.standing.terminal import JobTerminal
-from migrated.linux import seqpacket
+from migrated.linux import private_uid, seqpacket, user_namespace
+from migrated.linux.credentials import give_to
 from migrated.linux.fs_syscalls import drop_unused_inodes
 from migrated.linux.poll import readable
 from omprotocol.errors import MosixError
@@ -81,6 +82,7 @@ class StandingJail:
         self._template = JailSpec(
             **shared, pid=0, ppid=0, pgid=0, sid=0, images_dir="", uid=spec.owner.uid, gid=spec.owner.gid
         )
+        self._users_fd = user_namespace.open_new() if private_uid.chosen() else None
         self._sock, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             self.init_pid = fork_init()
@@ -172,12 +174,14 @@ class StandingJail:
                         polls=polls,
                         may_fork=may_fork,
                         for_compilers=self.spec.for_compilers,
+                        is_root=start.owner.uid == 0,
                     ),
                     go_fd=go_fd,
                     cgroup_fd=cgroup_fd,
                     tasks_fds=tasks_fds,
                     given=given,
                     devpts_fd=terminal.devpts_fd if terminal else None,
+                    users_fd=self._users_fd,
                     terminal_path=terminal.path if terminal else b"",
                     proc_covers={**self.proc_covers, **(covers or {})},
                 )
@@ -260,6 +264,8 @@ class StandingJail:
             return False
         os.close(self._init_pidfd)
         self._init_pidfd = -1
+        if self._users_fd is not None:
+            os.close(self._users_fd)
         if self.proc_fd >= 0:
             os.close(self.proc_fd)
         shutil.rmtree(self.spec.work_dir, ignore_errors=True)
@@ -272,7 +278,7 @@ def _prepare_given(start: ProgramStart, given: Mapping[int, int]) -> None:
         if one.fd in given:
             os.set_blocking(given[one.fd], not one.flags & os.O_NONBLOCK)
             if one.kind == "pipe":
-                os.fchown(given[one.fd], start.owner.uid, start.owner.gid)
+                give_to(given[one.fd], start.owner.uid, start.owner.gid)
 
 
 def _send_request(sock: socket.socket, request: bytearray, fds: list[int]) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 
 from migrated.core import syscall_filter
 from migrated.core.recall import Cause
+from migrated.core.root_rules import for_user
 from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
 from migrated.core.syscall_table import (
     ANYWHERE,
@@ -151,7 +152,14 @@ def entries_of(*, may_fork: bool, for_compilers: bool = False) -> syscall_filter
 
 
 def placed_filter(
-    pid: int, children: range, *, stats: bool, may_fork: bool, polls: bool = False, for_compilers: bool = False
+    pid: int,
+    children: range,
+    *,
+    stats: bool,
+    may_fork: bool,
+    polls: bool = False,
+    for_compilers: bool = False,
+    is_root: bool = False,
 ) -> bytes:
     """The seccomp filter of the job `pid`.  `stats`: intercept the calls that file identity needs.  `polls`: poll(2).
 
@@ -159,7 +167,7 @@ def placed_filter(
     """
     options, entries = (
         frozenset([STATS_OPTION] * stats + [POLLS_OPTION] * polls),
-        entries_of(may_fork=may_fork, for_compilers=for_compilers),
+        for_user(entries_of(may_fork=may_fork, for_compilers=for_compilers), is_root=is_root),
     )
     program = syscall_filter.compile_filter([pid], children, options, entries)
     return program if may_fork else syscall_filter.failing(_CLONE3, errno.ENOSYS) + program

@@ -15,6 +15,7 @@ import threading
 from typing import Final
 
 from migrated.linux.procfs import read_stat_line
+from migrated.mfs.client.uid_swap import write_reply
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_structs import HEADER, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import MAX_REQUEST_BYTES, error_reply
@@ -84,7 +85,7 @@ class BlockingNotifier:
                 if REPLY_HEADER.unpack(message)[1:] == (Extension.ECHO, 0):
                     self._echo_sender.send(echo_of(message))
                 else:
-                    os.write(self._fuse_fd, message)
+                    write_reply(self._fuse_fd, message)
             with self._progress:
                 self.written += 1
                 self._progress.notify_all()

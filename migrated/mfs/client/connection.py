@@ -26,6 +26,7 @@ from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.order_gate import GATED, PlainGate
 from migrated.mfs.client.proxy_modes import ProxyMode
+from migrated.mfs.client.uid_swap import write_reply
 from migrated.mfs.protocol.dir_leases import DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.extensions import Extension
@@ -513,7 +514,7 @@ class ProxyConnection:
 
     def _write(self, reply: bytes | memoryview) -> None:
         try:
-            os.write(self._fuse_fd, reply)
+            write_reply(self._fuse_fd, reply)
         except OSError as error:
             if error.errno in _FUSE_GONE:
                 raise Ended(ProxyEndReason.UNMOUNTED) from error

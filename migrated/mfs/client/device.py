@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import os
 from collections.abc import Callable
 from typing import Final
 
+from migrated.linux.buffers import buffer
+from migrated.mfs.client.uid_swap import read_request, write_reply
 from migrated.mfs.protocol.fuse_structs import Buffer
 
 log = logging.getLogger(__name__)
@@ -31,7 +32,7 @@ class FuseDevice:
 
     def __init__(self, fd: int, limit_bytes: int, take: Callable[[bytes], bool | None]) -> None:
         self.fd = fd
-        self._buffer = memoryview(bytearray(limit_bytes))
+        self._buffer = buffer(limit_bytes)
         self._take = take
         self._ended = asyncio.Event()
 
@@ -44,10 +45,14 @@ class FuseDevice:
         finally:
             loop.remove_reader(self.fd)
 
+    def end(self) -> None:
+        """Make `run` return."""
+        self._ended.set()
+
     def send(self, message: Buffer) -> None:
         """Write one reply to the kernel. It is dropped if its request no longer exists."""
         try:
-            os.write(self.fd, message)
+            write_reply(self.fd, message)
         except OSError as error:
             # ENOENT: the calling process was killed and its request is gone.
             if error.errno != errno.ENOENT and error.errno not in _GONE:
@@ -56,7 +61,7 @@ class FuseDevice:
     def _readable(self) -> None:
         for _ in range(REQUESTS_PER_TURN):
             try:
-                count = os.readv(self.fd, [self._buffer])
+                count = read_request(self.fd, self._buffer)
             except BlockingIOError:
                 return
             except OSError as error:

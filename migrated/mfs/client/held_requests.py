@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
 import socket
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
+from migrated.mfs.client.uid_swap import write_reply
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, error_reply
 
 _HELD: Final = struct.Struct("=QI")
@@ -43,8 +43,9 @@ class HeldRequests:
             message = self.proxys_end.recv(REPLY_HEADER_BYTES)
         except ConnectionError:
             return False
-        with contextlib.suppress(OSError):  # the file system is unmounted, which the next read finds
-            os.write(fuse_fd, message)
+        if message:
+            with contextlib.suppress(OSError):  # the file system is unmounted, which the next read finds
+                write_reply(fuse_fd, message)
         return bool(message)
 
     def take(self) -> Iterator[HeldRequest]:

@@ -22,6 +22,7 @@ from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.order_gate import OrderGate
 from migrated.mfs.client.proxy_modes import ProxyMode, StandingMode
+from migrated.mfs.client.uid_swap import read_request
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
@@ -200,7 +201,7 @@ def _next_request(connection: ProxyConnection, fuse_fd: int) -> int:
     """Read a request into the connection's room, and return its size; 0 if none is queued."""
     while True:
         try:
-            count = os.readv(fuse_fd, [connection.room()])
+            count = read_request(fuse_fd, connection.room())
         except BlockingIOError:
             return 0
         except OSError as error:

@@ -1,6 +1,6 @@
 """The message by which a client of /mfs tells a file server who makes the following requests.  Pure.
 
-A FUSE request has only a uid, and a node's own user and its guests may have the same one.  The message holds until the
+A FUSE request has only a uid, which says neither the user's home nor its name there.  The message holds until the
 next.  It gets no reply.
 """
 

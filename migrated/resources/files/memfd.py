@@ -15,6 +15,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.images.ghost_files import is_written_copy
 from migrated.inplace.attachments import Attachments
 from migrated.inplace.sparse_file import data_in
+from migrated.linux.private_uid import swapped
 from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.messages import MemfdState
@@ -61,7 +62,7 @@ def read_memfds(
                 )
                 seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
                 number = 0 if attachments is None else attachments.add(plain, memory)
-                owner = status.st_uid, status.st_gid
+                owner = swapped(status.st_uid), status.st_gid
                 found.append(MemfdState(inode, plain, status.st_size, seals, parts, mode, *owner, number))
             finally:
                 os.close(memory)

@@ -20,6 +20,7 @@ from migrated.jail.path_walk import Unresolved, open_descriptor, open_path
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.libc import libc
+from migrated.linux.private_uid import swapped
 from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import FSTAT, LSTAT, NEWFSTATAT, STAT, STATX, InterceptedCall, answer, still_waits
 from migrated.relay.emulated_syscalls import AT_FDCWD
@@ -30,6 +31,7 @@ Translate = Callable[[int, int, int, int, int], tuple[int, int, int]]
 
 _AT_SYMLINK_NOFOLLOW, _AT_EMPTY_PATH, _KNOWN_FLAGS = 0x100, 0x1000, 0x7900
 _STAT_BYTES, _STATX_BYTES = 144, 256
+_UID, _STAT_UID_AT, _STATX_UID_AT = struct.Struct("=I"), 28, 20
 _STAT: Final = struct.Struct("=QQ8sI44sq")
 """Device, inode, mode and atime, with what lies between them."""
 _STATX: Final = struct.Struct("=28sH2sQ24sq64sII")
@@ -98,17 +100,21 @@ class StatEmulator(PendingSyscalls):
         return 0 if still_waits(listener, call) and _write(call.tid, request.address, result) else None
 
     def _stat(self, fd: int) -> bytes:
-        raw = syscalls.raw_stat(fd, _STAT_BYTES)
+        raw = _with_homes_uid(syscalls.raw_stat(fd, _STAT_BYTES), _STAT_UID_AT)
         device, inode, links, mode, between, atime_s = _STAT.unpack_from(raw)
         device, inode, atime_s = self._translate(fd, device, inode, atime_s, mode)
         return _STAT.pack(device, inode, links, mode, between, atime_s) + raw[_STAT.size :]
 
     def _statx(self, fd: int, flags: int, mask: int) -> bytes:
-        raw = syscalls.raw_statx(fd, flags & ~_AT_SYMLINK_NOFOLLOW, mask, _STATX_BYTES)
+        raw = _with_homes_uid(syscalls.raw_statx(fd, flags & ~_AT_SYMLINK_NOFOLLOW, mask, _STATX_BYTES), _STATX_UID_AT)
         head, mode, spare, inode, sizes, atime_s, times, major, minor = _STATX.unpack_from(raw)
         device, inode, atime_s = self._translate(fd, os.makedev(major, minor), inode, atime_s, mode)
         fields = head, mode, spare, inode, sizes, atime_s, times, os.major(device), os.minor(device)
         return _STATX.pack(*fields) + raw[_STATX.size :]
+
+
+def _with_homes_uid(raw: bytes, at: int) -> bytes:
+    return raw[:at] + _UID.pack(swapped(*_UID.unpack_from(raw, at))) + raw[at + _UID.size :]
 
 
 def _write(tid: int, address: int, data: bytes) -> bool:

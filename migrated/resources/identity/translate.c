@@ -228,7 +228,7 @@ static int is_name(const char *rest, const char *name) {
 /* What the names in a path suggest. It is only a hint, and costs no system call. */
 enum { IN_PROC_OR_PTS = 1, NUMBERED = 2, PROCESS_FILE = 4, HAS_NUMBERS = 8 };
 static int hints_in(const char *rest) {
-    static const char process_files[][10] = {"mounts", "mountinfo", "cgroup", "net", "mtab"}; /* see served_paths.py */
+    static const char process_files[][10] = {"mounts", "mountinfo", "cgroup", "net", "mtab", "uid_map"}; /* see served_paths.py */
     int hints = 0, is_first = *rest != '/';
     while (*rest) {
         const char *name = rest;

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final
 
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.credentials import give_to
 from migrated.linux.procfs import read_path_argument
 from migrated.linux.queues import unread_bytes
 from migrated.linux.seccomp_notify import OPEN, OPENAT, InterceptedCall, answer, answer_with_descriptor, still_waits
@@ -99,7 +100,7 @@ class PlacedJobserver(GuestSide):
             os.close(reader)
             os.close(writer)
         self.guest.cleanup.callback(self._close)
-        os.fchown(self._pipe, self._uid, -1)
+        give_to(self._pipe, self._uid)
         self._watch_for_reader()
         self._watch_for_tokens()
 

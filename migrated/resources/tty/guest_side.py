@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from migrated.jail.messages import (
     SetForeground,
 )
+from migrated.linux.credentials import give_to
 from migrated.linux.procfs import read_proc
 from migrated.probe.maps import own_id, read_status
 from migrated.ptrace.tracee import Tracee
@@ -84,7 +85,7 @@ class GuestTerminal(GuestSide):
         if spec.leads_terminal:
             take_terminal(held[self.guest.body][0], self._relays.slave, spec.foreground_pgid)
         if not arrival.is_confined and (unusual := arrival.prepare.section(TerminalFlags).terminal_flags):
-            os.fchown(self._relays.slave, spec.uid, -1)
+            give_to(self._relays.slave, spec.uid)
             for pid, flags in unusual.items():
                 reopen_terminal(held[arrival.host_pids[pid]][0], flags)
 

@@ -61,7 +61,7 @@ class GuestConnects(PendingSyscalls):
         (sock, outcome), error = self._asked.pop(reply.relay), reply.error
         if error == 0:
             try:
-                self._relay(reply.relay, sock, reply.name)
+                self._relay(reply.relay, sock, reply.name, reply.peer)
             except OSError:
                 self._guest.post_output(Closed(relay=reply.relay))
                 error = None
@@ -123,7 +123,7 @@ class GuestConnects(PendingSyscalls):
         finally:
             self._asked.pop(request.relay, None)
 
-    def _relay(self, number: int, sock: socket.socket, name: bytes) -> None:
+    def _relay(self, number: int, sock: socket.socket, name: bytes, peer: tuple[int, int]) -> None:
         """Connect `sock` to the shim, if possible so that getpeername(2) reports `name`.  Raises OSError."""
         forget_closed_clients(self._guest.relays.by_number, self._sockets, self._guest.post_output)
         with self._sockets.one(sock.type | socket.SOCK_NONBLOCK) as server, contextlib.ExitStack() as held:
@@ -139,7 +139,7 @@ class GuestConnects(PendingSyscalls):
             sock.connect(address)
             ours = server.accept()[0]
         link = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
-        spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=sock.type)
+        spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=sock.type, peer=peer)
         self._guest.relays.by_number[number] = relay = GuestRelay(spec, -1, link, is_client=True)
         relay.connect(ours, self._sockets, self._guest.post_output)
         assert relay.source is not None

@@ -18,7 +18,7 @@ from typing import Final
 from migrated.core.name_services import LOOKUP_SOCKET
 from migrated.core.x86 import Call
 from migrated.deputy.remote_calls import hurried, run_in_deputy
-from migrated.linux.credentials import acting_as
+from migrated.linux.credentials import acting_as, peer_ids
 from migrated.probe.maps import read_status
 from migrated.probe.sockets.state import copy_socket
 from migrated.probe.sockets.unix_diag import OPEN_FILE
@@ -51,7 +51,7 @@ def connect_for_body(home: Home, sockets: HomeSockets, request: ConnectRequest, 
         if isinstance(error, OSError) and error.errno in _FINAL_ERRORS:
             reply.error = error.errno
     if sock is not None:
-        reply.error, reply.name = 0, os.fsencode(sock.getpeername())
+        reply.error, reply.name, reply.peer = 0, os.fsencode(sock.getpeername()), peer_ids(sock)[1:]
     home.relays.post(reply)
     if sock is not None:
         sockets.add(request.relay, sock)

@@ -10,6 +10,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 
 from migrated.core.reasons.staying import Why
+from migrated.linux.credentials import peer_ids
 from migrated.probe.fds import socket_links
 from migrated.probe.sockets.peek import PEEK_OFFSET
 from migrated.probe.sockets.state import copy_socket
@@ -52,8 +53,7 @@ def apply_details(details: Iterable[SocketDetail], pids: Mapping[int, int], name
 
 def credentials_of(sock: socket.socket) -> Peer:
     """What SO_PEERCRED reports."""
-    pid, uid, gid = CREDENTIALS.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
-    return pid, uid, gid
+    return peer_ids(sock)
 
 
 def connection_name(sock: socket.socket) -> bytes:

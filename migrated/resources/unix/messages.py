@@ -28,7 +28,7 @@ class ConnectRequest(Message, tag="ConnectRequest"):
 
 
 class ConnectReply(Message, tag="ConnectReply"):
-    """From home: the answer to ConnectRequest.  `name`: that of the peer.
+    """From home: the answer to ConnectRequest.  `name`: that of the peer.  `peer`: its user and group.
 
     `error`: 0, the errno of the call, or None if the process must come home to make it.
     """
@@ -38,6 +38,7 @@ class ConnectReply(Message, tag="ConnectReply"):
     relay: int
     error: int | None
     name: bytes = b""
+    peer: tuple[int, int] = (0, 0)
 
 
 class ConnectionAccepted(Message, tag="Answered"):

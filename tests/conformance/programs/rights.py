@@ -224,38 +224,6 @@ def mixed_ids() -> None:
     keeps()
 
 
-@row("a set-user-ID program's ids, in whose name files are made", "root")
-def makes_files() -> None:
-    os.chmod(".", 0o777)
-    os.setresgid(1000, 0, 0)
-    os.setresuid(1000, 0, 0)
-    for turn in turns():
-        user = 1000 * (turn % 2)
-        os.setresuid(-1, user, -1)
-        os.close(os.open(f"made-{turn}", os.O_CREAT | os.O_EXCL, 0o600))
-        status = os.stat(f"made-{turn}")
-        equal((status.st_uid, status.st_gid), (user, 0))
-        os.setresuid(-1, 0, -1)
-
-
-@row("what the effective user may not read is not read", "root")
-def reads_as_effective() -> None:
-    with open("secret", "w") as file:
-        file.write("root's")
-    os.chmod("secret", 0o600)
-    os.setresuid(1000, 1000, 0)
-    for _ in turns():
-        try:
-            os.close(os.open("secret", os.O_RDONLY))
-            raise AssertionError("it could read root's file")
-        except PermissionError:
-            pass
-        os.setresuid(-1, 0, -1)
-        with open("secret") as file:
-            equal(file.read(), "root's")
-        os.setresuid(-1, 1000, -1)
-
-
 @row("a library of which the administrator has put a new version in its place", "root")
 def replaced_library() -> None:
     os.chmod(".", 0o755)

@@ -68,29 +68,6 @@ def truncate(path: Path) -> None:
     path.write_bytes(path.read_bytes()[:40])
 
 
-def test_a_guest_with_the_uid_of_another_account_needs_a_setting_and_gets_none_of_its_files(nodes: list[Node]) -> None:
-    home, host = nodes
-    passwd = host.path_of("/etc/passwd")
-    passwd.write_text(passwd.read_text().replace("\nom:", "\nbob:"))
-    for node in nodes:
-        node.start_daemon(wait=False)
-    meet(home, host)
-    host.run(["mosctl", "nomfs"])
-    host.run(["sh", "-c", "umask 77; echo private >/tmp/of-bob"], user="bob")
-    with start(home, "sh", "-c", 'echo ready; while read line; do eval "$line"; done', user="om") as shell:
-        said = home.run(["migrate", str(shell.pid), "2"], check=False).stderr
-        assert "is om on node 1 but is bob on node 2" in said
-        assert "set [migration] accept_other_accounts on node 2" in said
-        configure(host, "[migration]\naccept_other_accounts = true\n")
-        host.kill_daemon(signal.SIGTERM)
-        host.start_daemon()
-        meet(home, host)
-        migrate(home, shell, 2, "om")
-        assert (ask(shell, "id -un"), away(home)) == ("om", {shell.pid: 2})
-        assert ask(shell, "cat /tmp/of-bob /mfs/2/tmp/of-bob /mfs/here/tmp/of-bob; echo nothing") == "nothing"
-        assert "it was about to use /mfs" in home.run(["mosctl", "explain", str(shell.pid)]).stdout
-
-
 @pytest.mark.slow
 def test_damaged_records_are_reported_and_the_job_lives(nodes: list[Node]) -> None:
     home, host = nodes

@@ -297,11 +297,6 @@ def test_a_node_may_refuse_processes_of_root(lab: FaultLab) -> None:
     with Program(lab, "of-root") as program:
         assert "takes no processes of root" in program.move(3).result().stderr
         program.goes_on()
-    as_set_user_id = "import os; os.setresuid(1234, 0, 0); os.write(1, b'.'); os.read(0, 1)"
-    with lab.home.popen([PYTHON, "-c", as_set_user_id], stdin=PIPE, stdout=PIPE) as process:
-        assert process.stdout is not None
-        process.stdout.read(1)
-        assert "takes no processes of root" in lab.home.run(["migrate", str(process.pid), "3"], check=False).stderr
     with Program(lab, "of-a-user", user="om") as program:
         assert program.move(3).result().returncode == 0
         program.goes_on()

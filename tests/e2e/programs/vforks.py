@@ -56,8 +56,8 @@ def threads() -> str:
 
 
 def credentials() -> str:
-    """For root.  The child goes back to the real ids before it needs home."""
-    os.setresgid(1234, 0, 0), os.setresuid(1234, 0, 0)
+    """For root.  The child goes back to the real group before it needs home."""
+    os.setresgid(1234, 0, 0)
     reader, writer = os.pipe()
     actions = [(os.POSIX_SPAWN_DUP2, writer, 1), (os.POSIX_SPAWN_OPEN, 0, AT_HOME, os.O_RDONLY, 0)]
     command = ["grep", "-E", "^([UG]id|Cap(Prm|Eff))", "/proc/self/status"]

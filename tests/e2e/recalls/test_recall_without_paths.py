@@ -75,16 +75,6 @@ def test_it_is_restored_in_place_below_its_changed_root(home: Node) -> None:
         assert home.path_of("/tmp/rooted/file").read_text() == "inside!"
 
 
-@pytest.mark.parametrize("ids", ["0, 1000, 0", "1000, 1000, 0"])
-def test_it_is_restored_in_a_directory_that_only_its_saved_id_may_enter(home: Node, ids: str) -> None:
-    home.run(["mkdir", "-p", "-m", "700", "/tmp/of-root"])
-    with start(home, PYTHON, "-ISc", EVALUATES, f"os.setresuid({ids})", user="root") as job:
-        migrate(home, job, 2)
-        ask(job, "os.seteuid(0), os.chdir('/tmp/of-root'), os.seteuid(1000)")
-        assert ask(job, f"{NEEDS_PLACE}, {IS_FILTERED}") == "(True, False)", home.log()
-        assert ask(job, "os.getcwd(), os.access('.', os.X_OK, effective_ids=True)") == "('/tmp/of-root', False)"
-
-
 def test_a_tree_with_two_roots_stays(home: Node) -> None:
     with start(home, PYTHON, "-ISc", EVALUATES, "fork(); os.chroot('/tmp/obstacles')", user="root") as job:
         assert "changed root directory" in home.run(["migrate", str(job.pid), "2"], check=False).stderr

@@ -17,7 +17,6 @@ from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.recalls.test_recall import where, why_it_came
 from tests.e2e.security.test_job_limits import scope  # noqa: F401
 from tests.support.capabilities import require
-from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 from tests.support.tiers import slow
@@ -39,7 +38,6 @@ NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 def lab(run_label):
     with own_cluster(2, f"{run_label}-boundary", start_daemon=False, real_time=True) as cluster:
         configure(cluster.nodes[1], PLACING)
-        configure(cluster.nodes[2], "[migration]\naccept_other_accounts = true\n")
         cluster.nodes[1].run(["sh", "-ec", ODD_FILES])
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
@@ -505,23 +503,3 @@ def test_a_job_with_limits_of_its_own_does_not_share_a_standing_jail(home, scope
         assert read_line(shell) == "ready"
         assert not is_placed(home, shell.pid)
         assert "apart from its user's other jobs" in home.run(["mosctl", "decisions"]).stdout
-
-
-def test_a_standing_jail_of_another_account_closes_when_the_setting_is_switched_off(lab, home):
-    host = lab.nodes[2]
-    for node, name in ((home, "alice"), (host, "bob")):
-        with node.path_of("/etc/passwd").open("a") as passwd:
-            passwd.write(f"{name}:x:4242:4242::/tmp:/bin/sh\n")
-
-    def is_taken():
-        with start(home, "mosrun", "-2", "sh", "-c", ANSWERS, user="alice") as shell:
-            return is_placed(home, shell.pid)
-
-    home.wait_for(is_taken, "a placed job")
-    with start(home, "mosrun", "-2", "sh", "-c", ANSWERS, user="alice"):  # keeps the jail
-        configure(host)
-        assert request(host, "reload")["changed"]
-        host.wait_for_daemon()
-        wait_for_map(lab)
-        wait_until_placing(home)
-        assert not is_taken()

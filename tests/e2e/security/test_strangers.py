@@ -94,7 +94,7 @@ def test_a_guest_has_the_rights_that_it_has_at_home(nodes: list[Node]) -> None:
     with start(home, "/bin/sh", "-c", 'echo ready; while read -r line; do (eval "$line"); done', user="om") as guest:
         assert ask(guest, "umask 77; echo own > /mfs/2/tmp/scratch-of-guest; echo made") == "made"
         migrate(home, guest, 2, "om")
-        for _ in range(2):  # in turns with the host's om, with whom it shares the mount and the uid
+        for _ in range(2):  # in turns with the host's om, who has the same uid
             assert [ask(guest, readable(f"/mfs/{name}")) for name in ("home", "here", 3)] == [ALL, "public", "public"]
             assert [says(host, readable(f"/mfs/{number}"), "om") for number in (1, 2)] == ["public", ALL]
         assert ask(guest, "cd /mfs/here/tmp; echo more >> scratch-of-guest; echo $(cat scratch-of-guest)") == "own more"

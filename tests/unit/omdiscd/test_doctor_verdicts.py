@@ -10,6 +10,7 @@ from omdiscd.doctor.absent import check_overheard, check_strangers
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import fuse_timeouts
 from omdiscd.doctor.overhearing import Overheard
+from omdiscd.doctor.people import check_users
 
 ALL_PATHS = ("discovery", "gossip", "unicast")
 SOUND = Profile(PROTOCOL, (4, 2, 1))
@@ -31,17 +32,13 @@ def test_an_obstacle_is_put_down_to_its_cause() -> None:
     assert judge(Profile(PROTOCOL, problem="no CRIU"), "no CRIU") == [("release", "ok"), ("migration", "failed")]
 
 
-def test_accounts_conflict_by_name_and_by_uid_but_not_by_absence() -> None:
-    own = [(1000, "ann"), (1001, "bob"), (1002, "cy")]
-    assert states(verdicts.accounts(own, [(1000, "ann"), (1005, "dee")])) == [("users", "ok")]
-    (finding,) = verdicts.accounts(own, [(1003, "ann"), (1001, "eve")])
-    assert "ann is uid 1000 here and 1003 there" in finding.text
-    assert "uid 1001 is bob here and eve there" in finding.text
-
-
-def test_a_shared_uid_is_in_order_only_if_both_names_are_accepted() -> None:
-    for accepted, state in ((True, "ok"), (("ann", "eve"), "ok"), (("ann", "bob"), "failed"), (("eve",), "failed")):
-        assert states(verdicts.accounts([(1000, "ann")], [(1000, "eve")], are_accepted=accepted)) == [("users", state)]
+def test_only_a_node_without_private_uids_needs_declared_accounts() -> None:
+    own, theirs = [(1000, "ann"), (1001, "bob")], [(1000, "ann"), (1001, "eve")]
+    assert check_users("", False, own, theirs).state == "ok"
+    assert check_users("has none", True, own, own).state == "ok"
+    refusing, old = check_users("has none", True, own, theirs), check_users(None, True, own, own)
+    assert (refusing.state, old.state) == ("failed", "failed")
+    assert refusing.text.endswith("takes only declared accounts; it refuses bob (uid 1001 is eve there)")
 
 
 def test_lost_multicast_fails_only_where_it_is_relied_on() -> None:

@@ -87,13 +87,13 @@ def test_many_nodes_share_one_item() -> None:
 
 
 def test_a_node_that_refuses_a_user_is_trouble_and_counts_as_unable() -> None:
-    why = "uid 1000 is om on node 1 but is pat on node 2; give each user the same uid"
+    why = "node 2 takes only declared accounts; declare om"
     figures = cluster((node_row(2), NodeActivity()), refused_users=[why])
     (item,) = trouble_of(figures, [])
     assert (item["title"], item["cause"], item["remedy"]) == (
         "Node 2 is refusing the jobs of some users",
-        "The accounts differ: uid 1000 is om on node 1 but is pat on node 2.",
-        "Give each user the same uid.",
+        "Node 2 takes only declared accounts.",
+        "Declare om.",
     )
     assert re.search(r"^openmosix_node_unable\{.*\} 1$", metrics_text(figures, 0, 0), re.MULTILINE)
 

@@ -30,7 +30,7 @@ async def test_requests_to_a_silent_node_fail(monkeypatch: pytest.MonkeyPatch, l
 
     kernel, device = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with kernel, device, socket.create_server(("127.0.0.1", 0)) as server:
-        silent = node_connection.Branch(1, 2, FuseDevice(device.fileno(), 0, lambda _: None), lambda _: None)
+        silent = node_connection.Branch(1, 2, FuseDevice(device.fileno(), 1, lambda _: None), lambda _: None)
         for unique in WRITES:
             silent.forward(request(Opcode.WRITE, unique, 1, bytes(1 << 20)))
         running = silent.run(*server.getsockname(), client_context(Identity.create(KEY, 1)))

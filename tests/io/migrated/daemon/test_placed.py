@@ -48,7 +48,7 @@ async def daemon(run_dir: Path, veto: Callable[[Any], str | None] = lambda _: No
         peer_port=1,
         profile=Profile(),
         waived=(),
-        accepted_accounts=False,
+        same_people=False,
         paths=SimpleNamespace(journal_dir=run_dir / "journal", run_dir=run_dir, state_dir=run_dir / "state"),
         identity=Identity.create(bytes(32), 1),
         listen_address="127.0.0.1",

@@ -95,17 +95,12 @@ async def test_an_offer_of_the_previous_release_is_taken_only_from_this_node():
         ({"protocol": "2"}, "names no valid protocol"),
         ({"profile": msgspec.to_builtins(node(IVY_BRIDGE))}, "node 1 lacks avx2, bmi2"),
         ({"profile": {"protocol": PROTOCOL, "processor": {"bitmap": "xyz"}}}, "not valid"),
-        ({"users": [[0, "alice"]]}, "uid 0 is alice on node 1 but is root on node 2"),
-        ({"users": [[0, ""]]}, "uid 0 has no name on node 1 but is root on node 2"),
+        ({"users": [[0, "root"], [1000, "alice"]]}, "it has several uids"),
     ],
 )
 async def test_the_host_judges_the_offer_itself(changes, words):
     with pytest.raises(MosixError, match=words):
         await admit(offer(**changes), 1, 2, node())
-
-
-async def test_a_uid_that_no_account_of_the_host_has_is_admitted():
-    await admit(offer(users=[[0, "root"], [3_999_999_999, "alice"]]), 1, 2, node())
 
 
 def test_a_host_needs_the_same_time_of_day_and_a_delay_is_no_difference() -> None:
