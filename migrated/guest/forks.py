@@ -52,7 +52,6 @@ class GuestForks(GuestSide):
         super().__init__(guest, arrival)
         self._state, self._clone_rule = guest, clone_rule
         self.emulators.append(self)
-        arrival.needs.intercepts_forks = True
         self._has_arrived = False
         self._listener = -1
         self._asked: InterceptedCall | None = None

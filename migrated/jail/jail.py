@@ -140,7 +140,6 @@ class Jail:
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
-            forks=needs.intercepts_forks,
             watched_fds=needs.watched_fds,
             watched_memory=needs.watched_memory,
             offset_watch=needs.offset_watch,

@@ -98,7 +98,6 @@ def launch(
     heard: bool,
     stats: bool,
     polls: bool = False,
-    forks: bool = False,
     watched_fds: Sequence[int] = (),
     watched_memory: Sequence[Run] = (),
     offset_watch: bytes = b"",
@@ -107,7 +106,7 @@ def launch(
 
     The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
     guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
-    for `stats`, `polls` and `forks`, see `filter_program`.
+    for `stats` and `polls`, see `filter_program`.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -134,7 +133,7 @@ def launch(
         future_pids = range(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
-        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, forks=forks, is_root=spec.uid == 0)
+        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, is_root=spec.uid == 0)
         watches = watching(watched_fds) + watching_memory(watched_memory) + offset_watch
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)

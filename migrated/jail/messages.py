@@ -38,7 +38,6 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     watched_memory: list[Run] = []
     offset_watch: bytes = b""
     """See `JailNeeds`."""
-    forks: bool = False
     """See `filter_program`."""
 
 

@@ -16,7 +16,6 @@ class JailNeeds:
     """Whether the body must start frozen, so that system calls can be injected before it runs."""
     intercepts_stats: bool = False
     intercepts_polls: bool = False
-    intercepts_forks: bool = False
     watched_fds: list[int] = field(default_factory=list)
     """Every call that may use one of these descriptors is intercepted."""
     watched_memory: list[Run] = field(default_factory=list)

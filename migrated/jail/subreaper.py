@@ -249,7 +249,6 @@ class Subreaper:
             heard=request.heard,
             stats=request.stats,
             polls=request.polls,
-            forks=request.forks,
             watched_fds=request.watched_fds,
             watched_memory=request.watched_memory,
             offset_watch=request.offset_watch,

@@ -76,10 +76,9 @@ def filter_program(
     *,
     stats: bool,
     polls: bool = False,
-    forks: bool = False,
     is_root: bool = False,
 ) -> bytes:
-    """Build the filter.  With `stats` it intercepts STATS too, with `polls` POLLS, and with `forks` every fork.
+    """Build the filter.  With `stats` it intercepts STATS too, and with `polls` POLLS.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
     threads created on the host.  `is_root`: see `root_rules`.
@@ -89,7 +88,7 @@ def filter_program(
         syscall_table.POLLS_OPTION: polls,
     }
     entries = for_user(syscall_table.entry_for, is_root=is_root)
-    entries = intercepting_forks(entries) if forks else entries
+    entries = intercepting_forks(entries)
     return syscall_filter.compile_filter(members, unborn, frozenset(filter(options.get, options)), entries)
 
 

@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from migrated.core import memory_uses
+from migrated.core.fork_rules import intercepting_forks
 from migrated.core.recall import Cause
 from migrated.core.syscall_filter import compile_filter, watching, watching_memory
 from migrated.core.syscall_rules import (
@@ -218,7 +219,9 @@ def test_the_filter_agrees_with_the_table(data, stats):
     chosen = data.draw(st.sampled_from([number for number, (_, rule) in TABLE.items() if isinstance(rule, ByArgument)]))
     words = arguments_for(TABLE[chosen][1], data)
     for number in range(max(TABLE) + 2):
-        wanted = NOTIFY if is_intercepted(decide(entry_for(number)[1], words, own, options)) else ALLOW
+        wanted = (
+            NOTIFY if is_intercepted(decide(intercepting_forks(entry_for)(number)[1], words, own, options)) else ALLOW
+        )
         assert verdict(program, number, words[0], more=tuple(words[1:])) == wanted, number
 
 
