@@ -208,8 +208,7 @@ class HomeDispatcher:
         if isinstance(message, RecallWanted) and (answer := answer_about_path(message, self._home.pid)):
             self._link.post(answer)
             return True
-        if isinstance(message, DescendantGone) and message.pid in self._home.originals.descendants.forked:
-            self._home.originals.descendants.body_gone(message.pid, {})  # no recovery point needs that deputy
+        if isinstance(message, DescendantGone) and not self._home.points.has_common_log and self._end_forked(message):
             return True
         if self._screen is not None and self._screen(message):
             return True
@@ -239,8 +238,20 @@ class HomeDispatcher:
         self._link.close()
 
     def _deliver(self, message: Message) -> None:
-        for handler in self._handlers[type(message)]:
-            handler(message)
+        if not self._end_forked(message):
+            for handler in self._handlers[type(message)]:
+                handler(message)
+
+    def _end_forked(self, message: Message) -> bool:
+        """If it tells of the end of a child that was forked away, end that deputy, which no recovery point needs.
+
+        If the job has a common log, the message is first held with the lines that the child may have appended.
+        """
+        descendants = self._home.originals.descendants
+        if isinstance(message, DescendantGone) and message.pid in descendants.forked:
+            descendants.body_gone(message.pid, {})
+            return True
+        return False
 
     async def _take(self, message: Message) -> None:
         if isinstance(message, CapturedPart):

@@ -81,6 +81,13 @@ def test_threads_that_fork_and_start_threads_at_once_stay_away(home: Node) -> No
         assert _is_away(home, job.pid)
 
 
+def test_a_child_that_becomes_another_user_can_be_signalled_by_that_user(home: Node) -> None:
+    with start(home, PYTHON, "-c", EVALUATES, user="root") as job:
+        migrate(home, job, 2)
+        home.run(["kill", ask(job, "(one := helper('echo $$; read line', user='om'))[1]")], user="om")
+        assert ask(job, "one[0].wait()") == str(-signal.SIGTERM)
+
+
 def test_a_title_that_is_written_over_the_arguments_shows_at_home(home: Node) -> None:
     program = '$| = 1; print "ready\\n"; <STDIN>; $0 = "a title"; print "set\\n"; <STDIN>'
     with start(home, "perl", "-e", program, user="om") as job:
