@@ -86,7 +86,7 @@ class ReturningInet(ReturnSide):
         return sock.fileno()
 
     def _bound_like(self, idle: OpenSocket | None, file: OpenFile) -> socket.socket | None:
-        """A new socket for one of TCP that is only bound; None for any other, or if its port is taken."""
+        """A new socket for one of TCP that is only bound; None for any other."""
         if idle is not None and (idle.protocol, idle.state) == (TCP, CLOSED) and not idle.remote[1]:
             with contextlib.suppress(OSError):
                 return self._new.bound_at_home(file.link, idle, self._options.get(file.link, []))

@@ -67,7 +67,10 @@ class NewConnections:
         with acting_as(self._user):
             sock = self._opened.enter_context(socket.socket(found.family))
             set_options(sock, options)
-            sock.bind(found.local)
+            try:
+                sock.bind(found.local)
+            except OSError:  # the port is in use at home; a process that had asked for its number would be here already
+                sock.bind((found.local[0], 0))
         self.made[link] = sock
         return sock
 
