@@ -31,6 +31,7 @@ _AFTER_RECALL: Final = {
     Cause.MAPPED: _OWN_COPY,
     Cause.SHARED_MEMORY: _UNSHARED,
     Cause.RECORD_LOCK: _AFTER_THE_RUNS,
+    Cause.DATABASE: _AFTER_THE_RUNS,
     Cause.IO_URING: "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring.",
     Cause.COMMAND: "Run that command before the job, and pass its result on.",
     Cause.HPC_TREE: "Read the hpc tree before the job, and pass the result on.",

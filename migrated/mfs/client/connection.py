@@ -59,6 +59,7 @@ _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
 _LOCKS: Final = (Opcode.SETLK, Opcode.SETLKW)
 _RECALLING: Final[dict[int, bytes]] = {
     Opcode.OPEN: b"start the 32-bit program ",
+    Opcode.SETLK: b"wait for a database that another process is writing to",
     Opcode.WRITE: b"write more to a common file than its host can pass on in one piece",
 }
 """What a job was about to do if home refuses the request with NEEDS_HOME.  The reply may add a path."""

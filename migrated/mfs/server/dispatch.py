@@ -346,6 +346,8 @@ class ServedConnection:
         offer = parse_init(body)
         self.session.tags_devices = options.tags_devices
         self.session.can_recall = bool(offered_extensions(body) & HOLDS_PROGRAMS)
+        if self.session.locks is not None:
+            self.session.locks.can_recall = self.session.can_recall
         self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None

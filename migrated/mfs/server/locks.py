@@ -48,6 +48,7 @@ from migrated.linux.poll import readable
 from migrated.mfs.protocol.fuse_constants import LK_FLOCK
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
+from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.server.flocks import Flocks
 from migrated.mfs.server.home_mounts import HomeMounts
 from migrated.mfs.server.open_file import ServedFile
@@ -109,6 +110,8 @@ class Locks:
 
     def __init__(self, desk: socket.socket | None = None, board: SharedLockPage | None = None, home: int = -1) -> None:
         self.desk = desk
+        self.can_recall = False
+        """See `ServerSession.can_recall`."""
         self._shared_page = board
         self._records = RecordLocks()
         self.home_mounts = HomeMounts(home)
@@ -281,7 +284,10 @@ class Locks:
         return self._shared_page is not None and self._shared_page.arriving
 
     def _failed(self, request: _Request, error: int) -> None:
-        if error not in _BUSY or not request.waits:
+        lock, is_polling = request.lock, error in _BUSY and not (request.waits or request.tests or self.is_arriving)
+        if is_polling and self.can_recall and lock.type == READ and is_database_lock(lock.start, lock.end):
+            self._finish(request, NEEDS_HOME)  # it needs several round trips without a writer, and may never get them
+        elif error not in _BUSY or not request.waits:
             self._finish(request, error)
         elif request.interrupted:
             self._finish(request, errno.EINTR)

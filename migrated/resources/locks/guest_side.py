@@ -19,6 +19,7 @@ from migrated.core.x86 import Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.locks.databases import DatabaseWrites
 from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import LockedInodes
 from migrated.resources.locks.unnamed_locks import CHANGES, TESTS, action_of, involves_pid, target_of
@@ -31,12 +32,16 @@ class GuestLocks(GuestSide):
         super().__init__(guest, arrival)
         inodes = arrival.prepare.section(LockedInodes)
         self._record_locked = set(inodes.record_locked)
+        self._databases = DatabaseWrites()
         self._any_locked = arrival.locked_inodes
         arrival.locked_inodes.update(inodes.any_locked)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if _stays_on_host(call):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "lock a directory or a special file")
+            return True
+        if database := self._database_to_judge(call):
+            self.guest.recall(listener, call, Cause.DATABASE, "write to a database", database)
             return True
         if not self._needs_home(call):
             return False
@@ -45,6 +50,12 @@ class GuestLocks(GuestSide):
             self._any_locked.add(target.inode)
         self.guest.recall(listener, call, Cause.RECORD_LOCK if target else Cause.PRECAUTION, action_of(call), target)
         return True
+
+    def _database_to_judge(self, call: InterceptedCall) -> LockTarget | None:
+        if call.number == Call.FCNTL and call.integer(1) == fcntl.F_SETLK:
+            with contextlib.suppress(OSError, OverflowError):  # a bad argument, which the kernel reports
+                return self._databases.to_be_judged(call)
+        return None
 
     def _target_for_deputy(self, call: InterceptedCall) -> LockTarget | None:
         """None unless the call takes a record lock on a file of the tree's file server, and home can serve that."""

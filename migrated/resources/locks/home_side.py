@@ -17,6 +17,7 @@ from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.resources.locks.databases import DatabaseJudge
 from migrated.resources.locks.lock_descriptors import LockDescriptors
 from migrated.resources.locks.lock_images import with_file_locks
 from migrated.resources.locks.messages import LockedInodes
@@ -50,6 +51,7 @@ class HomeFileLocks(HomeSide):
         """The lock state of each session."""
         self._descriptors = LockDescriptors(home)
         home.recall_judges[Cause.RECORD_LOCK] = self
+        home.recall_judges[Cause.DATABASE] = DatabaseJudge(home)
 
     async def allows(self, wanted: RecallWanted) -> bool:
         return self._descriptors.provide(wanted)

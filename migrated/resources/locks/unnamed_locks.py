@@ -38,6 +38,12 @@ def involves_pid(call: InterceptedCall) -> bool:
     )
 
 
+def is_for_database(call: InterceptedCall) -> bool:
+    """Like `involves_pid`: whether the range is that of a database's locks."""
+    raw = read_memory(call.tid, call.words[2], _FLOCK_BYTES)
+    return len(raw) == _FLOCK_BYTES and is_database_lock(*from_kernel(raw)[1:3])
+
+
 def type_of(call: InterceptedCall) -> int:
     """READ, WRITE or NONE, for an fcntl(2) about a record lock.  Raises OSError, OverflowError for bad arguments."""
     return int.from_bytes(read_memory(call.tid, call.words[2], 2), "little")

@@ -18,36 +18,29 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 disk = tmp_on_disk("overlay")
 
 
-MAKE = """
-import sqlite3
-with sqlite3.connect("/tmp/counted.db") as database:
-    database.execute("CREATE TABLE counter (value INTEGER)")
-    database.execute("CREATE TABLE log (value INTEGER, text TEXT)")
-    database.execute("INSERT INTO counter VALUES (0)")
-"""
-CHECK = """
-import sqlite3
-with sqlite3.connect("/tmp/counted.db") as database:
-    for question in ("SELECT value FROM counter", "SELECT count(DISTINCT value) FROM log", "PRAGMA integrity_check"):
-        print(*database.execute(question).fetchone())
+EXECUTES = """
+import functools, sqlite3, sys
+connect = functools.cache(lambda name: sqlite3.connect(f"/tmp/{name}.db", 100, isolation_level=None))
+print("ready", flush=True)
+for name, statement in (line.split(None, 1) for line in sys.stdin):
+    print(connect(name).execute(statement).fetchall(), flush=True)
 """
 
 
-@pytest.mark.slow
-def test_three_nodes_update_a_database_concurrently(home: Node) -> None:
-    home.run([PYTHON, "-c", MAKE])
+def test_a_job_comes_home_before_it_competes_for_a_database(home: Node) -> None:
     with ExitStack() as stack:
-        command = [PYTHON, "/tmp/database.py", "/tmp/counted.db"]
-        programs = [stack.enter_context(start(home, *command)) for _ in range(3)]
-        migrate(home, programs[1], 2)
-        migrate(home, programs[2], 3)
-        migrate(home, programs[1], 3)
-        migrate(home, programs[2], "home")
-        assert where(home, programs[1].pid) == 3
-        times = [int(ask(program, "stop")) for program in programs]
-        assert [program.wait() for program in programs] == [0, 0, 0]
-    assert min(times) > 0
-    assert home.run([PYTHON, "-c", CHECK]).stdout.split() == [str(sum(times)), str(sum(times)), "ok"]
+        rival, writer, reader = (stack.enter_context(start(home, PYTHON, "-c", EXECUTES)) for _ in range(3))
+        migrate(home, writer, 2)
+        migrate(home, reader, 2)
+        assert (ask(writer, "alone CREATE TABLE t (n)"), where(home, writer.pid)) == ("[]", 2)
+        assert ask(rival, "common CREATE TABLE t (n)") == "[]"
+        assert (ask(reader, "common SELECT * FROM t"), where(home, reader.pid)) == ("[]", 2)
+        assert (ask(writer, "common INSERT INTO t VALUES (1)"), where(home, writer.pid)) == ("[]", 0)
+        ask(rival, "common BEGIN EXCLUSIVE")
+        reader.stdin.write(b"common SELECT * FROM t\n")
+        home.wait_for(lambda: where(home, reader.pid) == 0, "the reader's recall")
+        ask(rival, "common COMMIT")
+        assert read_line(reader) == "[(1,)]"
 
 
 def is_free(home: Node, path: str, how: str) -> bool:
