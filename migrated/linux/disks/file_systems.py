@@ -69,6 +69,20 @@ _BY_NAME: Final = {
 _BY_MAGIC: Final = {one.magic: one for one in _BY_NAME.values() if one.is_local}
 
 
+_SHARED_MAGICS: Final = frozenset(
+    {
+        0x6969, 0xFF534D42, 0xFE534D42, 0x00C36400, 0x5346414F, 0x6B414653,  # NFS, CIFS, SMB2, Ceph, OpenAFS, kAFS
+        0x01021997, 0x65735546, 0x0BD00BD0, 0x47504653, 0x19830326,  # 9p, FUSE, Lustre, GPFS, BeeGFS
+        0x01161970, 0x7461636F, 0x786F4256,  # GFS2, OCFS2, VirtualBox
+    }
+)  # fmt: skip
+
+
+def is_changed_elsewhere(fd: int) -> bool:
+    """Whether the files of this file system can change without this kernel's knowledge.  Raises OSError."""
+    return file_system_type(fd) in _SHARED_MAGICS
+
+
 def file_system_named(kind: str) -> FileSystem:
     """The record of a type in /proc/PID/mountinfo, such as "ext4" or "fuse.sshfs"."""
     return _BY_NAME.get(kind.partition(".")[0], _UNKNOWN)

@@ -59,7 +59,7 @@ def _caching(session: ServerSession, node: Inode) -> int:
 
     A cached listing must not outlive its entries' attributes, or the kernel would request those one by one.
     """
-    if not session.options.cache_s:
+    if not session.options.cache_s or session.lacks_watch(node):
         return 0
     now, status = time.monotonic(), os.stat(node.fd)
     if node.listed[0] == status.st_ctime_ns and now < node.listed[1]:

@@ -315,8 +315,13 @@ class ServerSession:
         """Whether names in the directory may get attribute leases. Home cannot check each access to a leased name."""
         return self.attr_leases.are_enabled and not self.guards_names(directory)
 
+    def watch_file(self, node: Inode, status: os.stat_result) -> None:
+        """Have a regular file's changes reported, whichever of its names they are made through."""
+        if self.watch is not None:
+            self.watch.watch_file(node, status)
+
     def lacks_watch(self, node: Inode) -> bool:
-        """Whether the kernel must not cache the node, since no invalidation would come for want of an inotify watch."""
+        """Whether the kernel must not cache the node, since no invalidation would come at a change."""
         return self.watch is not None and self.watch.lacks_watch(node)
 
     def entry(self, node: Inode, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
@@ -325,6 +330,8 @@ class ServerSession:
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
         kernel to cache the name, so that it looks the name up again at the next use.
         """
+        if slot is not None or st.st_nlink != 1:
+            self.watch_file(node, st)
         is_passing |= slot is None and node.parent is not None and self.guards_names(node.parent)
         if self.lacks_watch(node):
             entry, attr, slot = (0, 0), (0, 0), None

@@ -11,7 +11,7 @@
 
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
-enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, STDERR = 2, O_APPEND = 02000 };
+enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, SEEK_END = 2, STDERR = 2, O_APPEND = 02000 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
@@ -342,7 +342,13 @@ static long seek_as_at_home(const struct registers *asked) {
         if (here >= 0 && !promptly(IOCTL, fd, OFFSET_QUESTION, (long)&at_home) && at_home != here)
             return asked->rsi ? promptly(LSEEK, fd, at_home + asked->rsi, SEEK_SET) : at_home;
     }
-    return promptly(LSEEK, fd, asked->rsi, asked->rdx);
+    here = promptly(LSEEK, fd, asked->rsi, asked->rdx);
+    /* FUSE seeks by the old size if an invalidation has crossed its request for the new one. fstat(2) has the reply. */
+    struct stat status;
+    if (!table.count || (int)asked->rdx != SEEK_END || here < 0 || promptly(FSTAT, fd, (long)&status, 0)) return here;
+    at_home = status.bytes + asked->rsi;
+    int is_served = status.device == table.served && (status.mode & TYPE) == REGULAR;
+    return is_served && at_home != here ? promptly(LSEEK, fd, at_home, SEEK_SET) : here;
 }
 
 __attribute__((used)) static long call_as_at_home(const struct registers *asked) {

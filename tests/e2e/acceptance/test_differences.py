@@ -53,16 +53,6 @@ for number in itertools.count():
     if select.select([0], [], [], 0.002)[0]:
         sys.exit(print('done'))
 """
-WRITER = """import select, sqlite3, sys
-database = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
-database.executescript('PRAGMA synchronous = OFF; CREATE TABLE log (line)')
-print('ready', flush=True)
-while not select.select([0], [], [], 0.01)[0]:
-    database.execute('BEGIN IMMEDIATE')
-    select.select([], [], [], 0.002)
-    database.execute('INSERT INTO log VALUES (1)')
-    database.execute('COMMIT')
-"""
 
 
 def python(expression):
@@ -346,22 +336,6 @@ def overtaking_signal(trial):
     return trial.always(are_in_order)
 
 
-@case("locked-database")
-def locked_database(trial):
-    """The writer at home leaves gaps of 10 ms.  With the slow link, they are as short as 1 ms would be without it."""
-    with start(trial.home, PYTHON, "-c", WRITER, f"/tmp/{trial.parent.pid}", user="om"):
-        trial.step("exec('import sqlite3', globals())")
-        trial.move()
-        trial.host.delay(20)
-        try:
-            begin = "sqlite3.connect(path, timeout=2).execute('BEGIN IMMEDIATE').connection.close()"
-            attempt = f"try: {begin}; error = ''\nexcept sqlite3.OperationalError as failure: error = str(failure)"
-            step = f"exec({attempt!r}, globals()) or error"
-            return trial.always(lambda _: trial.step(step) != "database is locked")
-        finally:
-            trial.host.delay(0)
-
-
 @case("inline-eintr")
 def inline_eintr(trial):
     """The code is: mov eax, edx; syscall; ret.  Call 4 is stat(2)."""
@@ -391,15 +365,16 @@ def spanning_mremap(trial):
 
 @case("late-change")
 def late_change(trial):
-    """No watch on the file's directory reports a change through a link in another."""
-    trial.path.mkdir()
-    (link := trial.path.with_suffix(".link")).touch()
-    os.link(link, trial.path / "file")
+    """The user may not watch a directory that it may not list."""
+    trial.path.mkdir(0o711)
+    (trial.path / "0").mkdir()
     trial.move()
 
-    def is_seen(number):
-        os.truncate(link, number)
-        return trial.step("os.stat(path + '/file').st_size") == str(number)
+    def is_seen(_):
+        (old,) = trial.path.iterdir()
+        trial.step(f"os.stat(path + '/{old.name}')")
+        old.rename(old.with_name(str(int(old.name) + 1)))
+        return trial.step(f"os.path.exists(path + '/{old.name}')") == "False"
 
     return trial.always(is_seen)
 

@@ -127,6 +127,18 @@ def test_a_read_returns_what_a_brief_mapping_has_stored(home: Node, parent: str,
             assert ask(reader, "os.pread(held, 1, 0)[0]") == str(number)
 
 
+@pytest.mark.parametrize("how", AWAY)
+def test_a_change_through_another_link_is_seen_at_once(home: Node, how: str) -> None:
+    top = new_directory(home, "/tmp")
+    with python(home, top) as writer, python(home, top, how) as reader:
+        ask(writer, "os.mkdir('in'), os.mkdir('out'), open('in/file', 'w').close()")
+        assert ask(reader, "os.path.getsize('in/file')") == "0"
+        ask(writer, "os.link('in/file', 'out/link'), (link := open('out/link', 'ab', 0))")
+        for number in range(1, 9):
+            ask(writer, "link.write(b'x')")
+            assert ask(reader, "os.path.getsize('in/file'), len(open('in/file').read())") == str((number, number))
+
+
 def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> None:
     top = new_directory(home, "/tmp")
     with python(home, top, "unlocked") as job, contextlib.ExitStack() as stack:

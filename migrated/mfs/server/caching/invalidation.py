@@ -1,8 +1,9 @@
 """Invalidates the host kernel's cache when files change at home.
 
-inotify watches the directories that the guest uses. A change produces an invalidation only if the kernel may still have
-the entry cached and the guest did not make the change itself. In a directory that the user may not read, changes show
-when the cache times out. If no watch is left for a directory, the host caches nothing of it.
+inotify watches the directories and files that the guest uses. A change produces an invalidation only if the kernel may
+still have the entry cached and the guest did not make the change itself. In a directory that the user may not read, a
+change of a name shows when the cache times out. The host caches nothing of a directory for which no watch is left, or
+which other machines can change.
 """
 
 from __future__ import annotations
@@ -11,12 +12,14 @@ import contextlib
 import errno
 import logging
 import os
+import stat
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from migrated.linux import fs_syscalls
+from migrated.linux.disks.file_systems import is_changed_elsewhere
 from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
 from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
@@ -26,6 +29,7 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pa
 from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
 from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
+from migrated.mfs.server.caching.file_watches import FileWatches
 from migrated.mfs.server.caching.refresh import refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
@@ -56,7 +60,9 @@ class Invalidator:
         self._events = DIRECTORY_EVENTS | (CLOSE_WRITE if self._standing else 0)
         self._directories: dict[int, int] = {}
         self._watched: dict[int, int] = {}  # by node id: the watch descriptor, or 0 if adding the watch failed
-        self._lacking: set[int] = set()  # the directories for which no watch was left
+        self._lacking: set[int] = set()  # the directories and files whose changes no watch reports
+        self._has_warned = False
+        self._files = FileWatches(self.fd, self._events & CLOSE_WRITE)
         self._known: set[int] = set()  # the nodes that the kernel has been sent, and has not forgotten
         self._sent: dict[tuple[int, bytes], int] = {}
         self._sent_before: dict[tuple[int, bytes], int] = {}
@@ -75,7 +81,7 @@ class Invalidator:
         self.data_files: DataFiles | None = None
         promises.nodes.on_forget = self._forget
         if self._standing is not None:
-            self._standing.reported = ReportedNames(self.fd, self.enter)
+            self._standing.reported = ReportedNames(self._files, self.enter)
 
     def close(self) -> None:
         """Close the inotify descriptor."""
@@ -144,12 +150,22 @@ class Invalidator:
         """Watch a directory before its contents are sent to the host. Returns whether it is watched."""
         if directory.id not in self._watched:
             self._add(directory)
-        return bool(self._watched.get(directory.id))
+        return bool(self._watched.get(directory.id)) and directory.id not in self._lacking
+
+    def watch_file(self, node: Inode, status: os.stat_result) -> None:
+        """Watch a regular file before `status` is sent. If that fails, its directory's watch does for a sole name."""
+        if node.kind == stat.S_IFREG and not node.is_inherited:
+            if self._files.covers(node, status) or status.st_nlink == 1:
+                self._lacking.discard(node.id)
+            else:
+                self._lacking.add(node.id)
 
     def lacks_watch(self, node: Inode) -> bool:
-        """Whether no watch is left for this directory or for the node's parent, so that the host must not cache it."""
+        """Whether a change of the node or of its directory may go unreported, so that the host must not cache it."""
         if node.parent is not None and node.parent.id not in self._watched:
             self._add(node.parent)
+        if node.kind == stat.S_IFDIR and node.parent is not None and node.key[0] != node.parent.key[0]:
+            self.enter(node)  # it is the root of another file system
         return node.id in self._lacking or (node.parent is not None and node.parent.id in self._lacking)
 
     def listed(self, told: dict[tuple[int, bytes], int]) -> None:
@@ -168,7 +184,7 @@ class Invalidator:
             return False  # the name may have appeared before the watch was added
         self._rotate()
         self._sent[directory.id, name] = MISSING
-        return bool(self._watched.get(directory.id))
+        return self.enter(directory)
 
     def record_prefetched(self, node: Inode, held_s: float) -> None:
         """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
@@ -232,6 +248,9 @@ class Invalidator:
             self.order.takes_events()
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
+            if (file := self._files.node_of(number)) is not None:
+                self._handle_file_event(file, mask, stale, is_own=file.id == changed or file.name in names)
+                continue
             if directory is None or mask & _IGNORED:
                 self._handle_other_event(number, stale)
             if mask & CLOSE_WRITE:  # on tmpfs, a store to a page that was read first changes no time
@@ -279,8 +298,24 @@ class Invalidator:
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 
+    def _handle_file_event(self, file: Inode, mask: int, stale: set[int], *, is_own: bool) -> None:
+        """Most of these repeat an event of the file's directory."""
+        leases = self._standing
+        if mask & _IGNORED:
+            self._files.forget(file.id)
+        if leases is not None and leases.is_covered(file.id):
+            leases.uncover(file.id)
+            leases.distrust_pages(file.id)
+            stale.add(file.id)
+        elif leases is not None and mask & CLOSE_WRITE:
+            leases.distrust_pages(file.id)
+        if mask & MODIFY:
+            self._mark_changed(file.id)
+        if not is_own and (mask & ATTRIB or (mask & MODIFY and file.id not in self._written)):
+            stale.add(file.id)
+
     def _handle_other_event(self, number: int, stale: set[int]) -> None:
-        """Handle an overflow of the queue, the end of a directory's watch, or an event of a watched file."""
+        """Handle an overflow of the queue, or the end of a directory's watch."""
         leases = self._standing
         if number < 0:
             self.removed.lost(None)
@@ -292,10 +327,6 @@ class Invalidator:
             if leases is not None:
                 leases.uncover(directory)
                 leases.lost_events()
-        elif leases is not None and leases.reported is not None and (node_id := leases.reported.node_of(number)):
-            leases.uncover(node_id)
-            leases.distrust_pages(node_id)
-            stale.add(node_id)
 
     def _expire_all(self, stale: set[int]) -> None:
         """Events are lost, so any cached name may have changed. Standing leases compare theirs instead."""
@@ -315,6 +346,7 @@ class Invalidator:
         self._known.discard(node_id)
         self._lacking.discard(node_id)
         self._displaced.discard(node_id)
+        self._files.forget(node_id)
         if self._standing is not None:
             self._standing.uncover(node_id)
         if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
@@ -402,12 +434,15 @@ class Invalidator:
             return
         self._watched[directory.id] = 0
         try:
+            if is_changed_elsewhere(directory.fd):
+                self._lacking.add(directory.id)
             if len(self._directories) >= MAX_DIRECTORIES:
                 raise OSError(errno.ENOSPC, f"it watches {MAX_DIRECTORIES} directories")
             number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)
         except OSError as error:
             if is_shortage(error):  # otherwise the user may not read it
-                if not self._lacking:
+                if not self._has_warned:
+                    self._has_warned = True
                     _log.warning("mfs.no_watch_left", extra={"why": error.strerror, "watches": len(self._directories)})
                 self._lacking.add(directory.id)
                 self._add_invalidations(invalidate_attributes(directory.id))

@@ -58,7 +58,7 @@ def prefetch_paths(session: ServerSession, paths: Iterable[str]) -> None:
     for path in list(paths)[:_PATHS_MAX]:
         node: Inode | None = root
         for name in os.fsencode(path).split(b"/")[1:]:
-            if node is None or not name:
+            if node is None or not name or session.lacks_watch(node):
                 break
             slot = node.id, name
             if slot not in resolved:

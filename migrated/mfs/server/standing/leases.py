@@ -215,14 +215,16 @@ class StandingLeases:
         if (slot := self._covered.get(directory)) is not None:
             self._suspects.add(slot)
 
+    def is_covered(self, node_id: int) -> bool:
+        """Whether the checks leave this node to inotify."""
+        return node_id in self._covered
+
     def uncover(self, node_id: int) -> None:
         """Compare the node's name at each check from now on: its inode has changed, or has lost its watch."""
         if (missing := self._missing.get(node_id)) is not None:
             missing.is_covered = False
         if (slot := self._covered.pop(node_id, None)) is not None:
             self._uncovered.add(slot)
-        if self.reported is not None:
-            self.reported.forget(node_id)
 
     def lost_events(self) -> None:
         """Have `poll` compare all names at once."""
@@ -311,7 +313,7 @@ class StandingLeases:
         directory = self.nodes.known(slot[0])
         if self.reported is None or directory is None or node.id in self._covered:
             return
-        if self.reported.covers(directory, slot[1], node, status):
+        if self.reported.covers(directory, node, status):
             self._covered[node.id] = slot
             self._uncovered.remove(slot)
             self._suspects.add(slot)
@@ -322,8 +324,6 @@ class StandingLeases:
         self.on_change(None if name.node.kind == stat.S_IFDIR else name.node.key)
         if self._covered.get(name.node.id) == slot:
             del self._covered[name.node.id]
-            if self.reported is not None:
-                self.reported.forget(name.node.id)
         self._uncovered.discard(slot)
         return name
 

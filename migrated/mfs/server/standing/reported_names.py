@@ -7,33 +7,24 @@ store to a shared mapping. The working directory must be /proc/self/fd.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import select
 import stat
 from collections.abc import Callable
-from typing import Final
 
-from migrated.linux import fs_syscalls
 from migrated.linux.disks.file_systems import file_system_of
-from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.linux.procfs import open_own_mountinfo
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import is_settled
+from migrated.mfs.server.caching.file_watches import FileWatches
 from migrated.probe.file_users import is_installed
-
-MAX_FILES: Final = 1024
-"""Further files are compared. Each watch counts against the user's fs.inotify.max_user_watches."""
-_EVENTS: Final = ATTRIB | MODIFY | CLOSE_WRITE | 0x12000000  # IN_MASK_CREATE, IN_DONT_FOLLOW
 
 
 class ReportedNames:
-    """Adds watches to the inotify descriptor `fd`. `watch_directory` adds one for a directory, and says if it could."""
+    """`watch_directory` adds the watch for a directory, and says if it could."""
 
-    def __init__(self, fd: int, watch_directory: Callable[[Inode], bool]) -> None:
-        self._fd, self._watch_directory = fd, watch_directory
-        self._nodes: dict[int, int] = {}  # by watch descriptor
-        self._watches: dict[int, int] = {}  # by node id
+    def __init__(self, files: FileWatches, watch_directory: Callable[[Inode], bool]) -> None:
+        self._files, self._watch_directory = files, watch_directory
         proc_fd = os.open("..", os.O_PATH | os.O_CLOEXEC)
         try:
             self._mounts = open_own_mountinfo(proc_fd)
@@ -57,29 +48,15 @@ class ReportedNames:
         except OSError:
             return False
 
-    def covers(self, directory: Inode, name: bytes, node: Inode, status: os.stat_result) -> bool:
+    def covers(self, directory: Inode, node: Inode, status: os.stat_result) -> bool:
         """Whether each change of this name and of its inode is reported from now on."""
         if node.kind == stat.S_IFDIR:
             return self.covers_directory(directory) and self.covers_directory(node)
-        if len(self._nodes) >= MAX_FILES or status.st_dev != directory.key[0] or not is_settled(status):
+        if status.st_dev != directory.key[0] or not is_settled(status):
             return False
         try:
             is_system = node.kind == stat.S_IFREG and is_installed(f"{os.readlink(str(directory.fd))}/", status)
-            if not (is_system or node.kind == stat.S_IFLNK) or not self.covers_directory(directory):
-                return False
-            number = fs_syscalls.inotify_add_watch(self._fd, f"{directory.fd}/{os.fsdecode(name)}", _EVENTS)
-        except OSError:  # the user may not read it, or has no watches left
+        except OSError:
             return False
-        self._nodes[number], self._watches[node.id] = node.id, number
-        return True
-
-    def node_of(self, number: int) -> int | None:
-        """The id of the file that has this watch."""
-        return self._nodes.get(number)
-
-    def forget(self, node_id: int) -> None:
-        """Remove the watch of a file, if it has one."""
-        if (number := self._watches.pop(node_id, None)) is not None:
-            del self._nodes[number]
-            with contextlib.suppress(OSError):  # the file is gone, and its watch with it
-                fs_syscalls.inotify_rm_watch(self._fd, number)
+        is_fixed = is_system or node.kind == stat.S_IFLNK
+        return is_fixed and self.covers_directory(directory) and self._files.covers(node, status)

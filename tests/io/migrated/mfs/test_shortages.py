@@ -13,6 +13,7 @@ import pytest
 from migrated.deputy.fanotify import FanotifyGroup
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.linux.disks import file_systems
 from migrated.linux.libc import libc
 from migrated.linux.limits import notify_account
 from migrated.mfs.modes import ServerConfig, ServerMode
@@ -20,6 +21,7 @@ from migrated.mfs.server.caching import invalidation
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.undo.use_watch import UseWatch
+from omlab.kernel import MS_SHARED
 from tests.support.mfs_lab import AWAY, HOME, eventually, in_child, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -51,6 +53,23 @@ def test_a_file_server_needs_no_instance_or_group_of_its_user(tmp_path: Path) ->
         UseWatch().add(os.open("/file", os.O_PATH))
         assert os.geteuid() == uid
         assert uid not in os.getresuid()[::2], "the user could kill it"
+
+    in_lab(tmp_path, work)
+
+
+def test_nothing_is_cached_of_a_file_system_that_other_machines_change(tmp_path: Path) -> None:
+    """A tmpfs stands for one, and a mount for a change that raises no event."""
+
+    def work() -> None:
+        fs_syscalls.mount("none", str(HOME), "tmpfs", 0, "")
+        fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
+        file_systems._SHARED_MAGICS = frozenset({file_systems.file_system_named("tmpfs").magic})  # type: ignore[misc]
+        (HOME / "folder").mkdir()
+        (HOME / "folder/file").write_text("old")
+        with mounted(options=BODY):
+            assert (os.listdir(AWAY / "folder"), (AWAY / "folder/file").read_text()) == (["file"], "old")
+            fs_syscalls.mount("none", str(HOME / "folder"), "tmpfs", 0, "")
+            assert (os.listdir(AWAY / "folder"), (AWAY / "folder/file").exists()) == ([], False)
 
     in_lab(tmp_path, work)
 

@@ -1,0 +1,67 @@
+"""inotify watches on the regular files and symbolic links that the host may have cached.
+
+The watch on a directory reports only the changes that are made through that directory. It misses one through another
+hard link, through a bind mount of the file, or through a descriptor whose name is gone.
+The working directory must be /proc/self/fd.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import ATTRIB, MODIFY
+from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.server.caching.attr_leases import version_of
+
+MAX_FILES: Final = 1 << 16
+_MASK_CREATE, _DONT_FOLLOW = 0x1000_0000, 0x0200_0000
+
+
+class FileWatches:
+    """Adds watches to the inotify descriptor `fd`, which report `events` besides the changes."""
+
+    def __init__(self, fd: int, events: int) -> None:
+        self._fd, self._events = fd, events | ATTRIB | MODIFY | _MASK_CREATE
+        self._nodes: dict[int, Inode] = {}  # by watch descriptor
+        self._watches: dict[int, int] = {}  # by node id
+
+    def covers(self, node: Inode, status: os.stat_result) -> bool:
+        """Watch the file, and return whether each change after `status` is reported."""
+        if node.id in self._watches:
+            return True
+        if len(self._nodes) >= MAX_FILES or (place := _place_of(node)) is None:
+            return False
+        path, follows = place
+        try:
+            number = fs_syscalls.inotify_add_watch(self._fd, path, self._events | (0 if follows else _DONT_FOLLOW))
+        except OSError:  # the user may not read it, or has no watches left
+            return False
+        self._nodes[number], self._watches[node.id] = node, number
+        with contextlib.suppress(OSError):  # it is gone
+            if node.is_like(present := os.stat(path, follow_symlinks=follows)):
+                return version_of(present) == version_of(status)
+        self.forget(node.id)
+        return False
+
+    def node_of(self, number: int) -> Inode | None:
+        """The file that has this watch."""
+        return self._nodes.get(number)
+
+    def forget(self, node_id: int) -> None:
+        """Remove the watch of a file, if it has one."""
+        if (number := self._watches.pop(node_id, None)) is not None:
+            del self._nodes[number]
+            with contextlib.suppress(OSError):  # the file is gone, and its watch with it
+                fs_syscalls.inotify_rm_watch(self._fd, number)
+
+
+def _place_of(node: Inode) -> tuple[str, bool] | None:
+    """A path of the file, and whether that is a link in /proc."""
+    if (fd := max(node.fd, node.used_fd)) >= 0:
+        return str(fd), True
+    if node.parent is None or node.parent.fd < 0:
+        return None
+    return f"{node.parent.fd}/{os.fsdecode(node.name)}", False
