@@ -27,7 +27,7 @@ from migrated.deputy.remote_calls import reap_child
 from migrated.home.tree_locks import TreeLocks
 from migrated.images.processes import pending_signals, signal_number
 from migrated.linux.poll import readable
-from migrated.probe.status import ProcessVanished, read_facts, state_of
+from migrated.probe.status import ProcessVanished, parent_of, read_facts, state_of
 from migrated.probe.tree import Survey
 from migrated.wire.messages import Message, Signal
 
@@ -291,6 +291,13 @@ class Descendants:
         self.members.clear()
         self.zombies.clear()
 
+    def _forward_parents_signals(self, pid: int) -> None:
+        """A signal may be for the whole group.  A parent must then have it before it can see its child end."""
+        with contextlib.suppress(ProcessVanished):
+            parent = parent_of(pid)
+            if (parent == self._root or parent in self.members) and self._are_one_group(pid, parent):
+                self.forward_signals_of(parent)
+
     def _killed(self, one: Descendant) -> None:
         _unwatch(one)
         if self._post is not None:
@@ -299,7 +306,10 @@ class Descendants:
     def _signals(self, one: Descendant) -> None:
         if one.channel is None or self._post is None:
             return
-        for forwarded in one.channel.receive():
+        received = one.channel.receive()
+        if any(not is_ours(each) and each.signo != signal.SIGCONT for each in received):
+            self._forward_parents_signals(one.pid)
+        for forwarded in received:
             if is_ours(forwarded) or not one.pending.passes(forwarded.signo, forwarded.code):
                 continue
             for_group = forwarded.is_from_key

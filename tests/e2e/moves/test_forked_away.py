@@ -53,7 +53,7 @@ def test_a_child_is_found_and_signalled_at_home(home: Node) -> None:
 
 def test_a_group_that_is_made_away_is_signalled_at_home(home: Node) -> None:
     with _start_away(home) as job:
-        for option in ("process_group=0", "start_new_session=True"):
+        for option in ("process_group=0", "start_new_session=True") * 3:  # the shell must not see its child end
             grandchild = ask(job, f"(one := helper('sleep 60 & echo $!; wait', {option}))[1]")
             home.run(["kill", "-TERM", "--", "-" + ask(job, "one[0].pid")], user="om")
             assert ask(job, "one[0].wait(), one[0].stdout.read()") == f"({-signal.SIGTERM}, b'')"
