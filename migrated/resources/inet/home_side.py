@@ -135,8 +135,6 @@ class HomeInet(HomeSide):
                 self._network.hold_clients(_NEXT_ATTEMPT_S)
             back.reasons += unaccepted
             yield side
-        if back.is_home:
-            self._network.close()  # or killing the body would close the connections at home
 
     @contextlib.contextmanager
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:

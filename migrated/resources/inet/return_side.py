@@ -133,6 +133,7 @@ class ReturningInet(ReturnSide):
         for join in (*self._new.joins(), *self._listeners.joins()):
             self.home.linger(join)
         self.close()
+        self._network.close()  # the process may close a port and bind it again at once
 
     def close(self) -> None:
         self._new.close()

@@ -31,6 +31,14 @@ def test_a_bound_address_stays_taken_until_it_is_closed(home: Node) -> None:
             assert ask(rival, take) == "None"
 
 
+def test_a_server_that_is_recalled_can_close_its_port_and_bind_it_again_at_once(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, "address = (s := socket.create_server(('127.0.0.1', 0))).getsockname(); 0")
+        for first in ("0", "socket.socket().bind(('127.0.0.1', 7651))"):
+            migrate(home, job, 2)
+            assert ask(job, f"{first}; s.close(); s = socket.create_server(address); 0") == "0"
+
+
 def test_a_system_v_semaphore_stays_at_home_and_is_given_back_when_its_holder_ends_away(home: Node) -> None:
     with (
         start(home, PYTHON, "/tmp/evaluator.py", user="om") as job,
