@@ -50,7 +50,7 @@ def fork_server(
     view: Export,
     options: ServerConfig | None = None,
     locks: Locks | None = None,
-    socket_files: socket.socket | None = None,
+    directory_notices: socket.socket | None = None,
     news: InvalidationOrder | None = None,
     run_dir: Path | None = None,
     inherited: InheritedFiles | None = None,
@@ -62,7 +62,7 @@ def fork_server(
     """Run the file server in a child and return its PID.
 
     The child exits with 0 when the client disconnects, and with 1 if it cannot enter the export. The caller must close
-    its own copies of `stream` and `socket_files`. Raises OSError if fork fails.
+    its own copies of `stream` and `directory_notices`. Raises OSError if fork fails.
     """
 
     def work() -> int:
@@ -72,7 +72,7 @@ def fork_server(
             view,
             options,
             locks=locks,
-            socket_files=socket_files,
+            directory_notices=directory_notices,
             news=news,
             digests=digests,
             inherited=inherited,
@@ -82,7 +82,7 @@ def fork_server(
         )
         return 0
 
-    keep = [stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])]
+    keep = [stream.fileno(), *([] if directory_notices is None else [directory_notices.fileno()])]
     keep += () if inherited is None else inherited.for_server
     keep += () if undo is None else undo.for_server
     return _fork(keep + ([] if news is None else [news.asked, news.tell]), work)

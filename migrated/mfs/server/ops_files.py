@@ -300,7 +300,7 @@ def _with_root_as_owner(answer: bytes) -> bytes:
 def tmpfile(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = CREATE_IN.unpack(body)
     parent = session.nodes.get(header.nodeid)
-    if session.socket_files is not None and parent is session.socket_files.directory:
+    if session.directory_notices is not None and parent is session.directory_notices.directory:
         return _tmpfile_again(session, parent)
     session.create_as(header, args.umask)
     flags = args.flags & ~_DROPPED | os.O_TMPFILE | args.flags & os.O_EXCL

@@ -17,19 +17,19 @@ from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at, pack_e
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.protocol.second_mounts import SecondMount
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_target
+from migrated.mfs.server.directory_notices import DIRECTORY
 from migrated.mfs.server.session import FuseOperation, ServerSession, checked_name
-from migrated.mfs.server.socket_files import DIRECTORY
 
 
 def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, _ = checked_name(body, 0)
     nodes = session.nodes
     parent = nodes.get(header.nodeid)
-    socket_files = session.socket_files
-    if socket_files is not None and parent is socket_files.directory:
+    directory_notices = session.directory_notices
+    if directory_notices is not None and parent is directory_notices.directory:
         raise OSError(errno.ENOENT, "the special directory is empty")
-    if socket_files is not None and name == DIRECTORY and parent is nodes.root:
-        return session.entry(*nodes.again(socket_files.directory))
+    if directory_notices is not None and name == DIRECTORY and parent is nodes.root:
+        return session.entry(*nodes.again(directory_notices.directory))
     if session.kernel_directory is not None and parent is nodes.root and name == KERNEL_DIRECTORY.encode():
         return session.entry(*nodes.again(session.kernel_directory))
     if parent is session.kernel_directory:

@@ -29,6 +29,7 @@ from migrated.mfs.protocol.fuse_structs import WireError
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, message_length
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
+from migrated.mfs.server.directory_notices import DirectoryNotices
 from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
@@ -37,7 +38,6 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.open_fd_access import Grants
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.shared_descriptions import SharedDescription
-from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
 from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
@@ -71,7 +71,7 @@ def serve(
     before_change: Callable[[], None] | None = None,
     grants: Grants | None = None,
     locks: Locks | None = None,
-    socket_files: socket.socket | None = None,
+    directory_notices: socket.socket | None = None,
     news: InvalidationOrder | None = None,
     common: Sequence[SharedDescription] = (),
     kernel_files: Sequence[int] = (),
@@ -101,7 +101,7 @@ def serve(
     * `job_files` lets the placer close the files of one job (see standing/job_files).
     * `closed_files` lends the files that the guest has open for writing on arrival, and is told of their close.
     * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
-    * For `socket_files`, `news`, `common` and `inherited`, see the modules socket_files,
+    * For `directory_notices`, `news`, `common` and `inherited`, see the modules directory_notices,
       invalidation_order, shared_descriptions and inherited_files.
     """
     options = options or ServerConfig()
@@ -124,10 +124,10 @@ def serve(
         session.offers = ContentOffers(digests)
     if inherited is not None:
         session.inherited = ServedInheritance(inherited, session.nodes)
-    if socket_files is not None:
-        session.socket_files = SocketFiles(socket_files, session.nodes)
+    if directory_notices is not None:
+        session.directory_notices = DirectoryNotices(directory_notices, session.nodes)
         if session.watch is not None:
-            session.watch.removed.look_up = session.socket_files.tell_removed
+            session.watch.removed.look_up = session.directory_notices.tell_removed
     if news is not None and session.watch is not None:
         session.watch.keep(news)
     if job_files is not None:
@@ -235,7 +235,7 @@ class _Poller:
 
 
 def _poller(stream: Stream, session: ServerSession) -> select.poll:
-    watch, locks, socket_files = session.watch, session.locks, session.socket_files
+    watch, locks, directory_notices = session.watch, session.locks, session.directory_notices
     poller = select.poll()
     poller.register(stream, select.POLLIN | select.POLLRDHUP)
     if watch is not None:
@@ -246,8 +246,8 @@ def _poller(stream: Stream, session: ServerSession) -> select.poll:
         poller.register(session.dir_leases.table.fd, select.POLLIN)
     if locks is not None and locks.desk is not None:
         poller.register(locks.desk, select.POLLIN)
-    if socket_files is not None:
-        poller.register(socket_files.channel, select.POLLIN)
+    if directory_notices is not None:
+        poller.register(directory_notices.channel, select.POLLIN)
     if session.inherited is not None:
         poller.register(session.inherited.channel, select.POLLIN)
     return poller
@@ -255,12 +255,16 @@ def _poller(stream: Stream, session: ServerSession) -> select.poll:
 
 def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poller, room: memoryview) -> int:
     """Receive the next bytes; 0 at the end. Meanwhile, send invalidations, deferred replies and heartbeats."""
-    watch, locks, socket_files = connection.session.watch, connection.session.locks, connection.session.socket_files
+    watch, locks, directory_notices = (
+        connection.session.watch,
+        connection.session.locks,
+        connection.session.directory_notices,
+    )
     interval_s, rosters = connection.session.options.heartbeat_s, connection.session.dir_leases
     sent_at, stream_fd = time.monotonic(), stream.fileno()
     while not pending(stream):
-        if watch is not None and socket_files is not None:
-            socket_files.tell_renamed(watch.take_renamed())
+        if watch is not None and directory_notices is not None:
+            directory_notices.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [interval_s, locks.wait_s()]
         timeout_s = (watch or connection.session.attr_leases).wait_s(time.monotonic())
         if waits_s:
@@ -275,8 +279,8 @@ def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poll
             watch.poll()
         elif rosters is not None and rosters.table.fd in ready:
             rosters.table.poll()
-        if socket_files is not None and socket_files.channel.fileno() in ready:
-            socket_files.poll()
+        if directory_notices is not None and directory_notices.channel.fileno() in ready:
+            directory_notices.poll()
         if (inherited := connection.session.inherited) is not None and inherited.channel.fileno() in ready:
             inherited.poll()
             if inherited.is_over:

@@ -33,12 +33,12 @@ from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_use
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
 from migrated.mfs.server.caching.write_credits import Credits
+from migrated.mfs.server.directory_notices import DirectoryNotices
 from migrated.mfs.server.home_mounts import HomeMounts
 from migrated.mfs.server.impersonation import Impersonator, is_searched_alike
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.shared_descriptions import SharedDescription
-from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.standing.leases import COMPILER_LEASE_S, LONG_LEASE_S, Leases, StandingLeases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
@@ -126,7 +126,7 @@ class ServerSession:
             keeper = multi_user_table(kept_s)
         self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
         self.closed_files: socket.socket | None = None
-        self.socket_files: SocketFiles | None = None
+        self.directory_notices: DirectoryNotices | None = None
         self.inherited: ServedInheritance | None = None
         self.common: dict[tuple[int, int], SharedDescription] = {}
         self.uncached_names: set[tuple[int, int]] = set()

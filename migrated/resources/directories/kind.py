@@ -11,7 +11,7 @@ import os
 import socket
 from collections.abc import Iterator
 
-from migrated.mfs.server.socket_files import PATH_BYTES
+from migrated.mfs.server.directory_notices import PATH_BYTES
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.home import Home, Session
@@ -44,7 +44,7 @@ class HomeDirectories(HomeSide):
         with ours:
             loop.add_reader(ours, self._read, ours, session)
             try:
-                yield FileServerPart(lambda: {"socket_files": theirs}, [theirs])
+                yield FileServerPart(lambda: {"directory_notices": theirs}, [theirs])
             finally:
                 loop.remove_reader(ours)
                 self._early.pop(session, None)

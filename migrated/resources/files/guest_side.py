@@ -11,8 +11,8 @@ from functools import partial
 from migrated.core import offset_uses
 from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import EPOLL_CTL, FSTATFS, InterceptedCall, answer
+from migrated.mfs.server.directory_notices import DIRECTORY
 from migrated.mfs.server.shared_descriptions import FILES_MAX
-from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.resources.files.epoll_emulation import epoll_error, watches_mounts
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
 from migrated.resources.files.long_writes import WRITEV, would_be_torn

@@ -16,7 +16,7 @@ class FileServerArguments(TypedDict, total=False):
 
     closed_files: socket.socket
     common: Sequence[SharedDescription]
-    socket_files: socket.socket
+    directory_notices: socket.socket
     kernel_files: Sequence[int]
     locks: Locks
 

@@ -19,7 +19,7 @@ CALLS = {
     "call system call 999": "checked(libc.syscall(999))",
     "call getpgid on a process outside its tree": "os.getpgid(1)",
     "create a socket other than TCP, UDP or unix": "socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)",
-    "change its multicast groups": "socket.socket(2, 2).setsockopt(0, 35, bytes([239, 1, 2, 3, 127, 0, 0, 1]))",
+    "set IP_ADD_MEMBERSHIP on a socket": "socket.socket(2, 2).setsockopt(0, 35, bytes([239, 1, 2, 3, 127, 0, 0, 1]))",
 }
 
 

@@ -33,8 +33,8 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, is_settled
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.invalidation import Invalidator
+from migrated.mfs.server.directory_notices import DIRECTORY as SPECIAL_DIRECTORY
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.socket_files import DIRECTORY as SOCKET_FILES
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 
 _MISSES_MIN, _FILES_MIN = 4, 2
@@ -45,7 +45,12 @@ _DIRECTORY_BYTES_MAX: Final = 256 << 10
 _TALLIES_MAX: Final = 1024
 _GET_FLAGS: Final = 0x80086601
 _UNLISTED_NAME_FLAGS: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
-_UNLISTED: Final = (b".", b"..", *map(str.encode, (INNER_ROOT, KERNEL_DIRECTORY, INHERITED_DIRECTORY)), SOCKET_FILES)
+_UNLISTED: Final = (
+    b".",
+    b"..",
+    *map(str.encode, (INNER_ROOT, KERNEL_DIRECTORY, INHERITED_DIRECTORY)),
+    SPECIAL_DIRECTORY,
+)
 
 
 class GrantSession(Protocol):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from migrated.mfs.modes import ServerConfig, ServerMode
-from migrated.mfs.server.socket_files import PATH_BYTES
+from migrated.mfs.server.directory_notices import PATH_BYTES
 from tests.support.mfs_lab import AWAY, HOME, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -18,7 +18,7 @@ def test_a_working_directory_follows_a_rename_at_home(tmp_path: Path) -> None:
     def work() -> None:
         ours, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(TIMEOUT_S)
-        with mounted(socket_files=far, options=ServerConfig(ServerMode.BODY)):
+        with mounted(directory_notices=far, options=ServerConfig(ServerMode.BODY)):
             far.close()
             (HOME / "one").mkdir()
             (HOME / "unknown").mkdir()

@@ -19,7 +19,7 @@ DIRECTORY: Final = b".openmosix-sockets"
 PATH_BYTES: Final = 4096
 
 
-class SocketFiles:
+class DirectoryNotices:
     """Takes ownership of `channel`, a SOCK_SEQPACKET socket to the home shim."""
 
     def __init__(self, channel: socket.socket, nodes: NodeTable) -> None:
