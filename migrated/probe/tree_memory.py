@@ -73,6 +73,6 @@ def _shared_memory(pid: int) -> Iterator[str]:
         if one.name.startswith(_WITHOUT_FILE):
             yield f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}"
     for fd in os.listdir(f"/proc/{pid}/fd"):
-        with contextlib.suppress(FileNotFoundError):
+        with contextlib.suppress(OSError):  # it is closed, or its path is too long for a link
             if os.readlink(path := f"/proc/{pid}/fd/{fd}").startswith(_MEMFD):
                 yield path
