@@ -1,6 +1,7 @@
 """An office as it is: Debian 12 and 13, a root on btrfs, no user namespaces, and three owners with uid 1000.
 
-The settings are the defaults, except that the time-outs are stretched and the third machine is lent.
+The settings are the defaults, except that the time-outs are stretched and the second machine is lent.  The third
+has no user namespaces, so it sends jobs away but takes none of the others' owners.
 """
 
 import contextlib
@@ -31,12 +32,11 @@ def office(pair: Pair) -> Pair:
     """The first scenario finds bare machines, and follows the README."""
     first, *others = pair
     if first.run("command -v mosctl").status:
-        pair.each(lambda machine: install(machine, from_package=True, balancing=LENT if machine.number == 3 else {}))
+        pair.each(lambda machine: install(machine, from_package=True, balancing=LENT if machine.number == 2 else {}))
         for machine in others:
-            joined = machine.run(first.root("mosctl invite"), typed="y\nn\n", timeout=3 * PATIENCE_S).check()
+            joined = machine.run(first.root("mosctl invite"), typed="n\n", timeout=3 * PATIENCE_S).check()
             print(joined)
-            assert f"uid 1000 is {machine.owner} here and alice on node 1 (not accepted)" in joined
-            assert "Accepted in both directions." in joined
+            assert "will refuse" not in joined
         pair.wait_until_ready()
     return pair
 
@@ -49,12 +49,13 @@ def test_the_doctor_says_what_a_machine_cannot_do(office: Pair) -> None:
     def examine(machine: Machine) -> None:
         findings = data(machine, f"doctor {machine.number % 3 + 1}")["findings"]
         print(*findings, sep="\n")
-        assert {one["check"] for one in findings if one["state"] != "ok"} <= {"time-outs"}
+        failed = {one["check"] for one in findings if one["state"] != "ok"} - {"time-outs"}
+        assert failed == ({"users"} if machine.number == 2 else set())
         texts = {one["check"]: one["text"] for one in findings}
         assert texts["home-folders"] == f"on / ({machine.spec.root})"
         assert ("Linux 6.7 helps" in texts["features"]) == (machine.spec.release == 12)
         assert "there and back" in texts["move"]
-        assert machine.root("mosctl accounts").count("(accepted)") == 2
+        assert ("takes only declared accounts; it refuses bob" in texts["users"]) == (machine.number == 2)
 
     office.each(examine)
 
@@ -128,7 +129,7 @@ def at_the_screen(machine: Machine, session_class: str, session_type: str) -> It
 
 
 def test_only_an_owner_at_the_keyboard_sends_a_guest_home(office: Pair) -> None:
-    home, _, host = office
+    home, host, _ = office
 
     def hint(session: str, name: str, *values: str) -> None:
         host.root("\n".join(f"busctl call {LOGIND} {session} {LOGIND}.Session Set{name}Hint b {one}" for one in values))

@@ -31,11 +31,13 @@ def service(pair: Pair, command: str) -> Iterator[None]:
 
 
 def programs_on(machine: Machine) -> set[str]:
-    return {"python3", "excluded", "make", "cc", "cc1"} & set(machine.run("ps -u om -o comm=").output.split())
+    return {name for name in ("python3", "excluded", "make", "cc", "cc1") if workers_on(machine, name)}
 
 
 def workers_on(machine: Machine, name: str = "python3") -> list[str]:
-    return machine.run(f"pgrep -u om -x {name}").output.split()
+    """The PIDs of om's processes with this name, and of guests, which have private uids."""
+    rows = map(str.split, machine.run(f"ps -C {name} -o pid=,uid=").output.splitlines())
+    return [pid for pid, uid in rows if uid != "0"]
 
 
 def why_stays(home: Machine, name: str = "python3") -> str:
