@@ -183,7 +183,12 @@ class ProcessSettings:
             rows.append({"pid": pid, "where": where, "nmigs": nmigs, "lock": is_locked})
             if pid in guests:
                 guest = guests[pid]
-                rows[-1] |= {"guest": guest.home, "home_pid": guest.home_pid, "nmigs": guest.nmigs}
+                rows[-1] |= {
+                    "guest": guest.home,
+                    "home_pid": guest.home_pid,
+                    "home_uid": guest.uid,
+                    "nmigs": guest.nmigs,
+                }
             if pid in paused:
                 rows[-1]["paused"] = True
             if pid in parts:

@@ -112,7 +112,7 @@ class UsersElsewhere:
 
 def _is_guest_of(row: dict[str, Any], user: AskedUser, peer: PeerCaller) -> bool:
     """A guest has a private uid here.  The other processes in its jail are root's."""
-    return bool(row["uid"] and (row["jail_of"], row["home_uid"]) == (peer.node, user.uid))
+    return bool(row["uid"] and row["home_uid"] == user.uid and peer.node in (row["guest"], row["jail_of"]))
 
 
 def _show_to_owner(rows: list[dict[str, Any]], *, is_for_sending: bool) -> None:

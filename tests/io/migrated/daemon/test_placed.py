@@ -40,7 +40,9 @@ def no_zygote(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextlib.asynccontextmanager
-async def daemon(run_dir: Path, veto: Callable[[Any], str | None] = lambda _: None) -> AsyncIterator[MigrationService]:
+async def daemon(
+    run_dir: Path, veto: Callable[[Any], str | None] = lambda _: None, same_people: tuple[str, ...] = ()
+) -> AsyncIterator[MigrationService]:
     """The running service of node 1.  Node 3 is incompatible."""
     node: Any = SimpleNamespace(
         number=1,
@@ -48,7 +50,7 @@ async def daemon(run_dir: Path, veto: Callable[[Any], str | None] = lambda _: No
         peer_port=1,
         profile=Profile(),
         waived=(),
-        same_people=False,
+        same_people=same_people,
         paths=SimpleNamespace(journal_dir=run_dir / "journal", run_dir=run_dir, state_dir=run_dir / "state"),
         identity=Identity.create(bytes(32), 1),
         listen_address="127.0.0.1",
@@ -116,7 +118,7 @@ async def test_a_silent_placer_keeps_its_jails_and_a_dead_one_has_no_jobs(tmp_pa
 async def test_a_jail_starts_jobs_only_while_a_daemon_takes_guests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    records, refused_uids = StandingRecords(tmp_path, "jail", OWNER, 2), set()
+    records, refused_uids = StandingRecords(tmp_path, "jail", OWNER, 2, has_private_uid=True), set()
     assert not records.add(7, PID)
     async with daemon(tmp_path, lambda offer: "blocked" if offer["uid"] in refused_uids else None) as service:
         assert records.add(7, PID)
@@ -138,11 +140,20 @@ async def test_a_jail_starts_jobs_only_while_a_daemon_takes_guests(
     assert [guest.pid for guest in placed_guests(tmp_path)] == [7]
 
 
+@pytest.mark.parametrize(("same_people", "is_open"), [(("alice",), True), (("bob",), False)])
+async def test_a_jail_without_a_private_uid_needs_its_account_declared(
+    tmp_path: Path, same_people: tuple[str, ...], is_open: bool
+) -> None:
+    records = StandingRecords(tmp_path, "jail", OWNER, 2, account="alice")
+    async with daemon(tmp_path, same_people=same_people):
+        assert records.is_open() == is_open
+
+
 async def test_the_usage_of_a_dead_jail_is_told_before_it_is_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(standing_jails, "_USAGE_KEPT_S", 0)
-    records = StandingRecords(tmp_path, f"test{PID}", OWNER, 2)
+    records = StandingRecords(tmp_path, f"test{PID}", OWNER, 2, has_private_uid=True)
     async with daemon(tmp_path):
         for pid, cpu_s in ((7, 0.25), (8, None), (9, 0.5)):
             assert records.add(pid, PID)
