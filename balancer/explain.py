@@ -51,8 +51,7 @@ def explain(decision: Decision, pid: int, node: int | None = None, outcome: Move
     else:
         lines.append(_process_line(process, view))
         if process.descendants:
-            pids = ", ".join(map(str, process.descendants))
-            lines.append(f"These figures include its descendants, which move with it: {pids}.")
+            lines.append(f"These figures include its descendants ({len(process.descendants)}), which move with it.")
     for peer in view.peers:
         if node is None or peer.node == node:
             lines.append(_peer_line(peer))

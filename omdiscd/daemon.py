@@ -163,6 +163,7 @@ class Daemon:
         form = section(config.balancing, BalancingForm, paths.config_file, "balancing")
         balancing = Balancing(self.node, administration, migration, form)
         administration.service.use_load(balancing)
+        balancing.refusals_of_user = refused.reasons
         directory.why_jobs_stay = balancing.why_jobs_stay
         administration.service.nodes.hear_from(balancing.heard)
         administration.service.nodes.processors = lambda: balancing.core.settings.cpus

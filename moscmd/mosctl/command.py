@@ -29,6 +29,7 @@ class Invocation:
     node: int
     as_json: bool
     with_origin: bool
+    is_verbose: bool = False
     is_inexact: bool = False
     are_same_people: bool = False
 
@@ -136,7 +137,7 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     ),
     "explain": Subcommand(
         "PID [NODE]", 1, 2, "why a process is where it is, or does not go to NODE",
-        lambda i: explain(i.words, i.as_json),
+        lambda i: explain(i.words, i.as_json, is_verbose=i.is_verbose),
     ),
     "recover": Subcommand(
         "PID", 1, 1, "bring a process home from its recovery point, without waiting longer for its silent host",
@@ -227,6 +228,7 @@ def parser() -> CommandParser:
     arg_parser.add_argument("arguments", nargs="*", help="its arguments")
     arg_parser.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
     arg_parser.add_argument("--origin", action="store_true", help="with config show: where each value comes from")
+    arg_parser.add_argument("--verbose", action="store_true", help="with explain: also the balancer's figures")
     arg_parser.add_argument(
         "--inexact", action="store_true", help="with recover: even if others have used what it has written"
     )
@@ -250,7 +252,7 @@ def _mosctl(arguments: Sequence[str]) -> int:
         usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
         raise MosixError("usage", f"Usage: {usage}", EXIT_USAGE)
     node = node_number(options.node) if options.node is not None else 0
-    switches = options.json, options.origin, options.inexact, options.same_people
+    switches = options.json, options.origin, options.verbose, options.inexact, options.same_people
     return subcommand.act(Invocation(words, node, *switches))
 
 

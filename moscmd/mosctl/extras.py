@@ -23,8 +23,8 @@ RECOVERY_S = scaled(3600.0)
 """The fence takes a little longer than `lease_s` at most, and then a large job must be read from disk."""
 
 
-def explain(words: list[str], as_json: bool) -> int:
-    """Print the balancer's explanation of a process's placement. Raises MosixError."""
+def explain(words: list[str], as_json: bool, *, is_verbose: bool) -> int:
+    """Print why a process is where it is and, if `is_verbose`, the balancer's figures. Raises MosixError."""
     args: dict[str, Any] = {"pid": whole_number(words[0], "the PID")}
     if len(words) > 1:
         args["node"] = node_number(words[1])
@@ -34,7 +34,7 @@ def explain(words: list[str], as_json: bool) -> int:
         return EXIT_OK
     text = answer.get("text")
     lines = text if isinstance(text, list) else str(text or answer).splitlines()
-    for line in lines:
+    for line in [*lines, *(answer.get("figures", ()) if is_verbose else ())]:
         print(printable(str(line)))
     return EXIT_OK
 

@@ -6,18 +6,21 @@ For a migrated process the request is forwarded to its host, whose balancer deci
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from balancer.node import BalancerCore
 from balancer.pauses import PAUSED
+from balancer.reasons import NotMoved
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
+from omdiscd.core.retelling import retold
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
@@ -29,18 +32,23 @@ from omprotocol.timeouts import scaled
 PEER_VERB = "explain-guest"
 ANSWER_S = scaled(5.0)
 _WHILE_RECALLED = "It goes on by itself when that obstacle is gone."
+_NODES_NAMED = 3
+RefusalsOfUser = Callable[[int], Awaitable[dict[int, list[str]]]]
+"""By node, why it takes no job of a uid."""
 
 
 class Explained(msgspec.Struct, frozen=True):
-    """The answer to `explain`: the PID on the answering node, readable lines, and the trace terms.
+    """The answer to `explain`: the PID on the answering node, sentences, and the trace terms.
 
-    `reason`: why the process stays where it is, as in the first line; empty when it is to move.
+    `reason`: why the process stays where it is, as in the first line; empty when it is to move.  `figures`: lines with
+    the loads and the steps of the decision, which `mosctl explain --verbose` prints.
     """
 
     pid: int
     text: list[str]
     terms: Any = None
     reason: str = ""
+    figures: list[str] = []
 
 
 class Explaining:
@@ -62,6 +70,7 @@ class Explaining:
         self._why_off = why_off
         self.explain_start: Callable[[int], list[str]] = lambda _pid: []
         """Returns the lines on where a process's program was started."""
+        self.refusals_of_user: RefusalsOfUser | None = None
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
@@ -74,7 +83,7 @@ class Explaining:
         if away is None:
             identity = process_facts.read_stat(pid).identity
             (reasons,) = (await self._migration.reasons_of([self._surveyed_for(pid)])).values()
-            here = self._explain_local(pid, node, reasons)
+            here = self._explain_local(pid, node, reasons, await self._refusals(pid, node))
             here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
             here.text[1:1] = self._migration.instructions.history((pid, identity.start_ticks))
             here.text.extend(self.explain_start(pid))
@@ -88,16 +97,26 @@ class Explaining:
             return _plain(Explained(pid, text, [], "it is waiting to come home"))
         if away.pid != pid:
             reason = f"it moves together with its ancestor, process {away.pid}"
-            return _plain(Explained(pid, [f"It runs on node {host}: {reason}.", *outlook], [], reason))
+            return _plain(Explained(pid, [f"Process {pid} runs on node {host}: {reason}.", *outlook], [], reason))
         answer = await self._node.call_peer(host, PEER_VERB, {"pid": pid, "node": node}, ANSWER_S)
         try:
             remote = msgspec.convert(answer, Explained)
         except msgspec.ValidationError as error:
             raise MosixError("bad-answer", f"Node {host} sent an explanation that cannot be read: {error}.") from None
-        where = f"It runs on node {host}, as process {remote.pid} there"
-        first = f"{where}, and stays: {remote.reason}." if remote.reason else " ".join([f"{where}.", *remote.text[:1]])
+        told = partial(retold, host=host, host_pid=remote.pid, home_pid=pid)
+        where, reason, text = f"Process {pid} runs on node {host}", told(remote.reason), list(map(told, remote.text))
+        first = f"{where}, and stays there: {reason}." if reason else " ".join([f"{where}.", *text[:1]])
         why = self.explain_start(pid) if away.is_placed else self._why_it_left(pid)
-        return _plain(Explained(pid, [first, *why, *outlook, *remote.text[1:]], remote.terms, remote.reason))
+        figures = [f"On node {host} it has the PID {remote.pid}.", *map(told, remote.figures)]
+        return _plain(Explained(pid, [first, *why, *outlook, *text[1:]], remote.terms, reason, figures))
+
+    async def _refusals(self, pid: int, node: int | None) -> dict[int, str]:
+        """For each other node that is up, or only for `node`: why it refuses the process's user, or ""."""
+        if self.refusals_of_user is None or self._facts.is_guest(self._core.processes.root_of(pid)):
+            return {}
+        refusals = await self.refusals_of_user(max(process_facts.all_owners(pid)))
+        asked = (one.node for one in self._node.members() if one.is_up and node in (None, one.node))
+        return {number: "; ".join(refusals.get(number, ())).rstrip(".") for number in asked}
 
     def _why_it_left(self, pid: int) -> list[str]:
         last = self._core.ring.last_about(pid)
@@ -110,7 +129,7 @@ class Explaining:
         pid, node = _parse_args(args)
         for guest in self._migration.guests():
             if (guest.home, guest.home_pid) == (peer.node, pid):
-                return _plain(self._explain_local(guest.pid, node))
+                return _plain(self._explain_local(guest.pid, node, (), {}))
         raise MosixError("no-such-process", f"Process {pid} of node {peer.node} is not here.", EXIT_NOT_FOUND)
 
     def _surveyed_for(self, pid: int) -> int:
@@ -118,23 +137,31 @@ class Explaining:
         root = self._core.processes.root_of(pid)
         return pid if self._facts.is_guest(root) else root
 
-    def _explain_local(self, pid: int, node: int | None, reasons: Sequence[str] = ()) -> Explained:
-        now = time.monotonic()
+    def _explain_local(
+        self, pid: int, node: int | None, reasons: Sequence[str], refusals: Mapping[int, str]
+    ) -> Explained:
+        now, root = time.monotonic(), self._core.processes.root_of(pid)
         explanation = self._core.explain(pid, node, now)
+        terms, figures = msgspec.to_builtins(explanation.terms, enc_hook=as_text), list(explanation.lines)
         if pid in self._core.pauses:
             first = f"Process {pid} is paused: {PAUSED}. It goes on when it has left, or when memory is free."
-            return Explained(
-                pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms, enc_hook=as_text), PAUSED
-            )
+            return Explained(pid, [first], terms, PAUSED, figures)
         obstacles, cure = list[str](), ""
         if pid not in self._core.departures:
             obstacles, cure = self._facts.obstacles(self._surveyed_for(pid), now, reasons)
-        reason = "; ".join(filter(None, (*obstacles, self._why_off())))
+        causes, notes = list(filter(None, (*obstacles, self._why_off()))), list[str]()
+        # The balancer's dry run knows neither of a refused user nor of a failure whose pause is over.
+        refused = [f"node {number} takes no job of its user: {why}" for number, why in refusals.items() if why]
+        (causes if len(refused) == len(refusals) else notes).extend(refused[:_NODES_NAMED])
+        if failure := self._facts.failed_moves.earlier(root, now):
+            (causes if not causes and NotMoved.DOES_NOT_PAY.is_among([explanation.reason]) else notes).append(failure)
+        reason = "; ".join(causes)
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
-        lines = [first, *filter(None, [cure]), *explanation.lines]
-        return Explained(
-            pid, lines, msgspec.to_builtins(explanation.terms, enc_hook=as_text), reason or explanation.reason
-        )
+        text = [first, *filter(None, [cure]), *(f"{note[0].upper()}{note[1:].rstrip('.')}." for note in notes)]
+        last = self._core.ring.last_about(root)
+        if last is not None and last.outcome is not None and last.outcome.state == "refused":
+            text.append(f"The balancer chose it {now - last.decision.at:.0f} s ago, but it was {last.outcome.text}.")
+        return Explained(pid, text, terms, reason or explanation.reason, figures)
 
 
 def _outlook(host: int, usage: Usage) -> list[str]:

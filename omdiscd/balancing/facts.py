@@ -101,7 +101,7 @@ class ProcessFactsOfHere:
         self._in_the_kernel: set[tuple[int, int]] = set()
         self.forest = Forest({}, {})
         """The processes at the last sample."""
-        self._failed = FailedMoves(REFUSED_FOR_S)
+        self.failed_moves = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
         self._held: dict[int, float] = {}
         self.is_placeable: Callable[[int], bool] = lambda _pid: False
@@ -114,7 +114,7 @@ class ProcessFactsOfHere:
 
     def refused(self, pid: int, reason: str, now: float, code: str = "") -> None:
         """Record a failed move, so that the process is left alone for a while or until its next exec."""
-        self._failed.note(pid, _program(pid), reason, code, now, is_guest=self.is_guest(pid))
+        self.failed_moves.note(pid, _program(pid), reason, code, now, is_guest=self.is_guest(pid))
 
     def is_guest(self, pid: int) -> bool:
         """True for a process of another node."""
@@ -160,7 +160,7 @@ class ProcessFactsOfHere:
         `is_too_short` (see `balancer.runs.Runs`) names the new processes that are not worth a survey.  While memory
         `is_running_out`, every job that is large enough to be paused gets one.  For `largest_share` see `Forest`.
         """
-        self._failed.forget_changed(_program, now)
+        self.failed_moves.forget_changed(_program)
         self._surveys.begin_tick(now)
         self._in_the_kernel.clear()
         away = {pid for entry in self._migration.away() for pid in entry.tree}
@@ -296,7 +296,7 @@ class ProcessFactsOfHere:
         is_placed = is_starting and self._is_of_placed_program(entry, sample)
         imports = is_starting and any(profile_of(name).imports_modules for name in names)
         return Circumstances(
-            failed_move=self._failed.veto(entry.pid, moment.now),
+            failed_move=self.failed_moves.veto(entry.pid, moment.now),
             recall=self._recalls.rest(entry.pid, entry.start_ticks, moment.now, sample.program),
             renews_shared_memory=self._channels.is_renewing_memory(entry),
             lacks_semaphores=is_starting and is_worker_without_semaphores(entry.pid, arguments),
@@ -346,7 +346,7 @@ class ProcessFactsOfHere:
             sample.exempt = self._exempt(entry, program_names(pid, entry.command), DesktopClients().server_of(pid))
             recall = self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))
             cure = cure or (sample.exempt and remedy_for(sample.exempt, entry.uid))
-        sample.circumstances = Circumstances(self._failed.veto(pid, now), recall)
+        sample.circumstances = Circumstances(self.failed_moves.veto(pid, now), recall)
         return vetoes.obstacles_of(sample, surveyed, NodeMoment(now)), cure
 
     def _is_placeable_compiler(self, entry: Seen, sample: ProcessSample) -> bool:

@@ -1,4 +1,4 @@
-"""When the balancer may try again after a failed move.  Pure.
+"""Why the last move of a process has failed, and when the balancer may try again.  Pure.
 
 A move that fails in the dump or the restore has frozen the process for nothing, and usually would again.
 
@@ -56,17 +56,25 @@ class FailedMoves:
         failure = self._known.get(pid)
         if failure is None or now >= failure.until_s:
             return ""
-        when = "and is not tried again" if failure.until_s == math.inf else "a moment ago"
-        why = NotMoved.MOVE_FAILED(when=when, error=str(failure.reason))
-        return Reason(why, why.code, why.details, advice=listed(_causes(failure.reason)).advice or why.advice)
+        return _told(failure, "and is not tried again" if failure.until_s == math.inf else "a moment ago")
 
-    def forget_changed(self, program_of: Callable[[int], Hashable | None], now: float) -> None:
+    def earlier(self, pid: int, now: float) -> str:
+        """The failure whose pause is over; "" if there is none, or the process has moved since."""
+        failure = self._known.get(pid)
+        return "" if failure is None or now < failure.until_s else _told(failure, "earlier")
+
+    def has_moved(self, pid: int) -> None:
+        """Forget the failures of a process, since a move of it has succeeded."""
+        self._known.pop(pid, None)
+
+    def forget_changed(self, program_of: Callable[[int], Hashable | None]) -> None:
         """Forget the processes that have ended, for which `program_of` gives None, or that run another program."""
-        self._known = {
-            pid: one
-            for pid, one in self._known.items()
-            if (one.count or now < one.until_s) and program_of(pid) == one.program
-        }
+        self._known = {pid: one for pid, one in self._known.items() if program_of(pid) == one.program}
+
+
+def _told(failure: _Failure, when: str) -> Reason:
+    why = NotMoved.MOVE_FAILED(when=when, error=str(failure.reason))
+    return Reason(why, why.code, why.details, advice=listed(_causes(failure.reason)).advice or why.advice)
 
 
 def _causes(reason: str) -> list[Reason]:

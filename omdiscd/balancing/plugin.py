@@ -53,7 +53,7 @@ from omdiscd.balancing.bursts import BURST, Bursts
 from omdiscd.balancing.capacity import Capacity
 from omdiscd.balancing.cores import own_topology
 from omdiscd.balancing.delivery import CpuDelivery
-from omdiscd.balancing.explaining import Explaining
+from omdiscd.balancing.explaining import Explaining, RefusalsOfUser
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.gossip import LoadGossip
 from omdiscd.balancing.guest_workers import GuestWorkers
@@ -119,6 +119,7 @@ class Balancing:
         self._starts_programs: Callable[[], bool] = lambda: False
         self._processor_model: int | None = None
         self._sample_listeners: list[Callable[[Sequence[ProcessSample], float], None]] = []
+        self.refusals_of_user: RefusalsOfUser | None = None
         self._explain_start: Callable[[int], list[str]] = lambda _pid: []
         self._start_decisions: StartDecisions = lambda _may_see: {}
         incarnation = int(time.time()) & 0xFFFFFFFF
@@ -135,12 +136,14 @@ class Balancing:
         self.reservations = Reservations(self.core, self._capacity, node, migration)
         migration.take_advice_of(advice)
         migration.on_attempt(self._guest_workers.note_move)
+        migration.on_attempt(lambda move: None if move.cause else self._facts.failed_moves.has_moved(move.pid))
         migration.reserve_memory_with(self.reservations)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs of balancing."""
         explaining = Explaining(self.core, self._node, self._migration, self._facts, self._why_off)
         explaining.explain_start = self._explain_start
+        explaining.refusals_of_user = self.refusals_of_user
         explaining.register(verbs, peer_verbs)
         verbs.add("balancing.decisions", self._decisions, "anyone")
         verbs.add("balancing.lending", self._lending_state, "anyone")
@@ -241,11 +244,16 @@ class Balancing:
         """What the hosts have last reported of this node's moved processes."""
         return self._away.samples()
 
+    def earlier_failure(self, pid: int) -> str:
+        """Why the last move of a local process has failed, once that no longer keeps it here; otherwise empty."""
+        return self._facts.failed_moves.earlier(self.core.processes.root_of(pid), time.monotonic())
+
     def why_stays(self, pid: int, *, with_survey: bool) -> Reason:
         """The reason that `explain` gives for a local process now, with its advice; empty if the process is to move."""
         now = time.monotonic()
         obstacles, advice = self._facts.obstacles(self.core.processes.root_of(pid), now) if with_survey else ([], "")
-        first = as_reason(obstacles[0] if obstacles else self._why_off() or self.core.explain(pid, None, now).reason)
+        known = obstacles[0] if obstacles else self._why_off() or self.earlier_failure(pid)
+        first = as_reason(known or self.core.explain(pid, None, now).reason)
         words = "; ".join(obstacles) or first.removeprefix("cannot move: ")
         return Reason(words, first.code, first.details, advice=advice or first.advice)
 

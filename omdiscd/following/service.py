@@ -239,7 +239,8 @@ class Following:
 
     def _why_stays(self, sample: ProcessSample, found: FollowedProcess, explained_max: int) -> Reason:
         """An explanation takes milliseconds, so processes that are alike share one."""
-        key = found.uid, found.member.program, sample.exempt, sample.locked, sample.vetoes
+        failure = self._balancing.earlier_failure(sample.pid)
+        key = found.uid, found.member.program, sample.exempt, sample.locked, sample.vetoes, failure
         if key not in self._explained and len(self._explained) < explained_max:
             with_survey = bool(sample.exempt or sample.locked or sample.vetoes) and not children_or_empty(sample.pid)
             with contextlib.suppress(MosixError, OSError):  # it has ended

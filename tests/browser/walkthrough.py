@@ -91,7 +91,7 @@ def test_processes_of_all_nodes(visit: Walk, ours: list[NodeProcess]) -> None:
     visit.photograph("processes-phone", PHONE, is_dark=True)
     visit.open("/processes?text=simulate.py")
     visit.click(str(ours[0].pid))
-    visit.shows("dialog .explain", "It runs on node 2")
+    visit.shows("dialog .explain", f"Process {ours[0].pid} runs on node 2")
     assert "would be loaded" not in visit.browser.script("return document.querySelector('dialog').textContent")
     visit.photograph("process")
     visit.close_window()

@@ -52,7 +52,7 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
 
         job = spin(home)
         migrate(home, job, 2)
-        assert explanation(job).startswith("It runs on node 2")
+        assert explanation(job).startswith(f"Process {job.pid} runs on node 2")
         home.wait_for(lambda: explanation(job).endswith("is off (stay)."), "the end of its rest after the move")
         lent.wait_for(lambda: "1" in lent.run(["sh", "-c", IDLE], check=False).stdout.split(), "idle priority")
         home.wait_for(lambda: report()["total"]["cpu_s"] > 0, "CPU time on node 2")

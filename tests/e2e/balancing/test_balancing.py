@@ -73,8 +73,8 @@ def _nodes_of(home: Node, pids: Iterable[int]) -> list[int]:
 
 def _explain(home: Node, job: NodeProcess) -> list[str]:
     done = home.run(["mosctl", "explain", str(job.pid), "--json"], user="om")
-    lines: list[str] = json.loads(done.stdout)["data"]["text"]
-    return lines
+    data = json.loads(done.stdout)["data"]
+    return [*data["text"], *data["figures"]]
 
 
 def _says_locked(home: Node, job: NodeProcess) -> bool:

@@ -62,7 +62,7 @@ def test_nodes_with_false_loads_are_distrusted(home: Node) -> None:
         return sum(int(entry["node"]) == 2 for entry in request("away", {}, timeout_s=30, paths=paths)["away"])
 
     def said_of(job: NodeProcess, node: int) -> str:
-        return home.run(["mosctl", "explain", str(job.pid), str(node)], user="om").stdout
+        return home.run(["mosctl", "explain", "--verbose", str(job.pid), str(node)], user="om").stdout
 
     def believed_of_node_2(jobs: list[NodeProcess]) -> float:
         """Home's estimate of the load of the node that reports 0."""

@@ -117,5 +117,6 @@ def test_the_gain_adds_up_all_nodes() -> None:
 def test_the_window_of_a_process_has_no_line_of_the_trace() -> None:
     reasons = ["Process 7 stays on node 1: it is locked.", "The last decision to move it: refused."]
     figures = ["Node 1 (here): load 50 %.", "Process 7 (its home): used 3.0 CPU seconds.", "Node 2: load 0 %."]
-    text = [reasons[0], *figures, "node: node 2: would be loaded 4.90 [-2.87]", reasons[1]]
-    assert sentences_of({"text": text, "terms": [{"step": "node"}]}) == {"reasons": reasons, "figures": figures}
+    lines = [*figures, "node: node 2: would be loaded 4.90 [-2.87]"]
+    explained = {"text": reasons, "figures": lines, "terms": [{"step": "node"}]}
+    assert sentences_of(explained) == {"reasons": reasons, "figures": figures}
