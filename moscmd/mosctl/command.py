@@ -9,7 +9,8 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from moscmd.command import CommandParser, did_you_mean, run
+from moscmd.command import CommandParser, run
+from moscmd.mosctl.command_help import DETAILS, hint_for
 from moscmd.mosctl.extras import config_show, decisions, explain, recover
 from moscmd.mosctl.nodes import nodes
 from moscmd.mosctl.nproc import nproc
@@ -244,7 +245,11 @@ def _mosctl(arguments: Sequence[str]) -> int:
     if not arguments:
         sys.stderr.write(parser().format_help())
         return EXIT_USAGE
-    options = parser().parse_intermixed_args(_resolve_dashed_aliases(arguments))
+    arguments = _resolve_dashed_aliases(arguments)
+    others = [word for word in arguments if word not in ("-h", "--help")]
+    if len(others) < len(arguments) and any(not word.startswith("-") for word in others):
+        return _describe(parser().parse_known_intermixed_args(others)[0].command)
+    options = parser().parse_intermixed_args(arguments)
     name = options.command.lower()
     subcommand = SUBCOMMANDS[_command_called(options.command)]
     words: list[str] = options.arguments
@@ -260,8 +265,9 @@ def _command_called(word: str) -> str:
     """The name of the subcommand for a name or an alias.  Raises MosixError."""
     if (name := ALIASES.get(word.lower(), word.lower())) in SUBCOMMANDS:
         return name
-    hint = did_you_mean(word, [*(alias for alias in ALIASES if not alias.startswith("-")), *SUBCOMMANDS])
-    raise MosixError("no-such-option", f"No such option: '{word[:40]}'{hint} (see mosctl --help)", EXIT_FAILED)
+    aliases = {alias: name for alias, name in ALIASES.items() if not alias.startswith("-")}
+    hint = hint_for(word, aliases | {name: name for name in SUBCOMMANDS})
+    raise MosixError("no-such-option", f"No such command: '{word[:40]}'{hint} (see mosctl --help)", EXIT_FAILED)
 
 
 def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
@@ -271,9 +277,23 @@ def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
 
 def _help(given: Invocation) -> int:
     if given.words:
-        print(f"mosctl {_help_line(_command_called(given.words[0]))}\nThe details are in 'man mosctl'.")
-    else:
-        sys.stdout.write(parser().format_help())
+        return _describe(given.words[0])
+    sys.stdout.write(parser().format_help())
+    return EXIT_OK
+
+
+def _describe(word: str) -> int:
+    import textwrap  # would delay the start of every command
+
+    subcommand = SUBCOMMANDS[name := _command_called(word)]
+    also = f" Other names: {', '.join(subcommand.aliases)}." if subcommand.aliases else ""
+    paragraphs = (
+        f"usage: mosctl [--json] {name} {subcommand.arguments}",
+        f"{subcommand.summary[0].upper()}{subcommand.summary[1:]}.",
+        DETAILS[name] + also,
+        "See also 'man mosctl'.",
+    )
+    print(*(textwrap.fill(text, 79, break_on_hyphens=False) for text in paragraphs), sep="\n\n")
     return EXIT_OK
 
 

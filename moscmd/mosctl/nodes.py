@@ -21,13 +21,25 @@ def nodes(as_json: bool) -> int:
     details = {row["node"]: row for row in request("node.details", timeout_s=QUERY_S)["nodes"]}
     problems = ask_problems(for_caller=True)["problems"]
     rows = [_row(row, details.get(row["node"], {}), problems.get(str(row["node"]), [])) for row in table["nodes"]]
+    status = request("status", timeout_s=QUERY_S)
+    other_keys = status.get("other_keys", [])
+    # A daemon also signs off when it is only stopped.  After `mosctl leave` it comes back with another key.
+    left = {one["node"] for one in status["members"] if one["state"] == "left" and one["address"] in other_keys}
+    rows = [row | {"left": row["node"] in left} for row in rows]
+    members = {row["address"] for row in rows if row["up"] or row["left"]}
+    other_keys = [address for address in other_keys if address not in members]
     if as_json:
-        print_json("nodes", {"node": table["node"], "nodes": rows})
+        print_json("nodes", {"node": table["node"], "nodes": rows, "other_keys": other_keys})
         return EXIT_OK
     print(*aligned([_HEAD, *map(_cells, rows)], _TEXT_COLUMNS), sep="\n")
     for row in rows:
         for why in row["problems"]:
             print(printable(f"Node {row['node']} takes none of your jobs: {why.rstrip('.')}."))
+    for node in sorted(left):
+        print(f"Node {node} has left the cluster. 'mosctl remove {node}' takes it off this list, and changes the key.")
+    if other_keys:
+        machines = "1 machine has" if len(other_keys) == 1 else f"{len(other_keys)} machines have"
+        print(f"{machines} another cluster key ({', '.join(other_keys)}); see 'mosctl invite --help'.")
     return EXIT_OK
 
 
@@ -51,7 +63,7 @@ def _row(facts: dict[str, Any], details: dict[str, Any], problems: list[str]) ->
 
 
 def _cells(row: dict[str, Any]) -> tuple[str, ...]:
-    state = ["up" if row["up"] else "down", *row["flags"]]
+    state = ["up" if row["up"] else "left" if row["left"] else "down", *row["flags"]]
     state += ["in-use"] * row["owner_active"] + ["unusable"] * bool(row["problems"])
     free = None if row["free_bytes"] is None else f"{row['free_bytes'] / 2**30:.1f} GiB"
     cells = (

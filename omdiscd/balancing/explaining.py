@@ -151,7 +151,7 @@ class Explaining:
             obstacles, cure = self._facts.obstacles(self._surveyed_for(pid), now, reasons)
         causes, notes = list(filter(None, (*obstacles, self._why_off()))), list[str]()
         # The balancer's dry run knows neither of a refused user nor of a failure whose pause is over.
-        refused = [f"node {number} takes no job of its user: {why}" for number, why in refusals.items() if why]
+        refused = [why for why in refusals.values() if why]
         (causes if len(refused) == len(refusals) else notes).extend(refused[:_NODES_NAMED])
         if failure := self._facts.failed_moves.earlier(root, now):
             (causes if not causes and NotMoved.DOES_NOT_PAY.is_among([explanation.reason]) else notes).append(failure)

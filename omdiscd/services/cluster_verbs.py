@@ -97,6 +97,7 @@ class ClusterVerbs:
             "boot_id": self._node.boot_id,
             "health": discovery.detector.awareness.score,
             "members": [asdict(view) for view in self._node.members()],
+            "other_keys": self._membership.strangers(),
             "counters": {
                 "datagrams": self._membership.counters(),
                 "peer": {

@@ -49,6 +49,7 @@ class StatusResult(NumberClaim):
     boot_id: str
     health: Annotated[int, "0, or more if this node has signs of being slow itself"]
     members: list[MemberView]
+    other_keys: Annotated[list[str], "the addresses from which a daemon with another key or label was just heard"]
     counters: Annotated[dict[str, dict[str, int]], "counts by name, under `datagrams`, `peer` and `control`"]
 
 

@@ -69,6 +69,9 @@ def test_leaving_and_joining(office: Cluster) -> None:
     with third.popen(["sleep", "600"]) as job:
         ask(third, "migrate", pid=job.pid, to=1)
         assert "has left its cluster with node 1 (node1), node 2 (node2)" in third.run(["mosctl", "leave"]).stdout
+        first.wait_for(lambda: " left " in first.run(["mosctl", "nodes"]).stdout.splitlines()[3], "the state left")
+        heard = "2 machines have another cluster key (10.77.0.1, 10.77.0.2)"
+        third.wait_for(lambda: heard in third.run(["mosctl", "nodes"]).stdout, "the former members")
         assert (job.poll(), ask(third, "where", pid=job.pid)["node"]) == (None, 0)
     assert not ask(third, "admin.get")["settings"]["stopped"]
     assert key_of(third) != key_of(third, ".old") == cluster_key

@@ -296,6 +296,8 @@ def test_a_host_that_cannot_restore_a_process_says_why(lab: FaultLab) -> None:
 def test_a_node_may_refuse_processes_of_root(lab: FaultLab) -> None:
     with Program(lab, "of-root") as program:
         assert "takes no processes of root" in program.move(3).result().stderr
+        explained = lab.home.run(["mosctl", "explain", str(program.pid), "3"]).stdout
+        assert "node 3 takes no processes of root" in explained.splitlines()[0]
         program.goes_on()
     with Program(lab, "of-a-user", user="om") as program:
         assert program.move(3).result().returncode == 0

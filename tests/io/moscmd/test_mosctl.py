@@ -68,7 +68,7 @@ async def test_every_word_and_alias_is_known(bench: CommandBench) -> None:
     for name, subcommand in mosctl.SUBCOMMANDS.items():
         for word in (name, *subcommand.aliases):
             said = await bench.say(mosctl.main, word, *arguments.get(name, []))
-            assert "No such option" not in said.err, word
+            assert "No such command" not in said.err, word
             assert "Traceback" not in said.err, word
 
 
@@ -110,7 +110,10 @@ async def test_answers(bench: CommandBench) -> None:
 
 
 MISTAKES = [
-    ("nonsense", 1, "No such option: 'nonsense' (see"),
+    ("nonsense", 1, "No such command: 'nonsense' (see"),
+    ("top", 1, "; did you mean the program mtop?"),
+    ("jobs", 1, "; did you mean the program mps?"),
+    *((word, 1, f"'{word}' (see") for word in ("stpo", "stops", "drian", "expell", "leav", "remov", "blok")),
     ("docter", 1, "; did you mean doctor?"),
     ("help invit", 1, "; did you mean invite?"),
     ("status --jsn", 2, "; did you mean --json?"),
@@ -207,7 +210,10 @@ async def test_status_says_why_no_guests_are_taken(bench: CommandBench) -> None:
 async def test_help(bench: CommandBench) -> None:
     everything = (await bench.say(mosctl.main, "help")).out
     assert all(f"\n  {name} " in everything for name in mosctl.SUBCOMMANDS)
-    assert (await bench.say(mosctl.main, "help", "stat")).out.startswith("mosctl status [NODE] ")
+    assert (await bench.say(mosctl.main, "help", "stat")).out.startswith("usage: mosctl [--json] status [NODE]\n")
+    for name in mosctl.SUBCOMMANDS:
+        said = await bench.say(mosctl.main, "--node", "2", name, "--help")
+        assert (said.status, said.out.split()[:4]) == (0, ["usage:", "mosctl", "[--json]", name])
 
 
 async def test_json(bench: CommandBench) -> None:
