@@ -124,3 +124,10 @@ def test_a_job_comes_home_before_a_write_that_would_be_torn(
         assert (child("os.write(1, bytes(100_000))"), is_away()) == ("100000", True)
         assert (child(write), is_away()) == (str(size), False)
         assert parent("sum(map(os.path.getsize, ['file', 'read']))") == str(100_001 + size)
+
+
+def test_a_child_that_is_forked_away_shares_the_offset_too(home: Node) -> None:
+    with family(home, "moved", opening(7, "os.O_RDWR")) as (parent, child, is_away):
+        parent("os.write(7, b'ab')")
+        assert (child("os.system('printf c >&7')"), is_away()) == ("0", False)
+        assert parent("os.write(7, b'd'), open('file').read()") == "(1, 'abcd')"

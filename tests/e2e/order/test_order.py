@@ -24,10 +24,6 @@ FIXED_GAMES = [
     Game("pipe", "moved to two hosts", "tmpfs", ("file server",)),  # a job renames what the other has just renamed
     Game("flag file", "home and moved", "ext4", ("crossing checks + invalidations",) * 24),  # a read overtakes a drop
 ]
-KNOWN_DIFFERENCES = {
-    ("flag file", "end of an open file"),
-}
-"""The cells under "Order" in docs/differences.md.  They are races, so they are not always wrong."""
 
 
 @pytest.fixture(scope="module")
@@ -49,14 +45,14 @@ def lab(run_label):
 @pytest.mark.parametrize("game", [*FIXED_GAMES, *drawn_games(SEED, delays=1), *map(slow, all_games())], ids=str)
 def test_the_next_player_sees_the_last_change(lab, game):
     outcome = play(lab, game)
-    assert [wrong for wrong in outcome.wrong if (game.channel, wrong[0]) not in KNOWN_DIFFERENCES] == []
+    assert outcome.wrong == []
     away = sum(bool(place.node) for place in PAIRS[game.pair])
     assert len(outcome.recalls) == (away if game.channel == "Value" else 0), outcome.recalls
 
 
 @pytest.mark.parametrize("channel", ["flock", "pipe", slow("semaphore"), slow("mkdir")])
 def test_the_rule_holds_while_the_players_move(lab, channel):
-    assert [wrong for wrong in play_on_tour(lab, channel, laps=3) if (channel, wrong[0]) not in KNOWN_DIFFERENCES] == []
+    assert play_on_tour(lab, channel, laps=3) == []
 
 
 @pytest.mark.parametrize(
