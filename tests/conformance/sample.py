@@ -1,4 +1,4 @@
-"""Two rows of every group, for machines that are too slow for the whole table.
+"""Two rows of every group that moves, for machines that are too slow for the whole table.
 
 The rows of one party move together (see on_node.py).  None needs root or a third node.
 """
@@ -35,7 +35,7 @@ order/told_of_writes order/told_of_names transfers/pipe transfers/stream screens
 unix/closed_away streams/last_words servers/chosen_ports servers/port_taken
 options/set_away inherited/unused inherited/pair plumbing/left_over plumbing/only_looks rivals/read_in_turns
 rivals/seeks_by_one_offset rejoined/from_away rejoined/shared_lock exits/status exits/by_signal
-semaphores/counts semaphores/waits ipc/queue ipc/with_parent
+semaphores/counts semaphores/waits
 """
 
 PARTIES = [*(party.split() for party in _TOGETHER), *([title] for title in _ALONE.split())]
