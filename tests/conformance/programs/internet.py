@@ -323,7 +323,6 @@ def closed() -> None:
 def refused_later() -> None:
     nobody = ("127.0.0.1", 1)
     with socket.socket() as kept:
-        kept.bind(("127.0.0.1", 0))
         while calm():
             during()
             end = time.monotonic() + 1
