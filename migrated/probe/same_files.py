@@ -119,7 +119,7 @@ def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
     if _is_same_inode(original, copy):
         return True
     is_alike = _is_alike(original, copy)
-    if stat.S_ISFIFO(copy.mode):  # relayed through a pipe or FIFO of ours, or opened by its name
+    if stat.S_ISFIFO(copy.mode):  # relayed through a pipe of ours
         return not copy.path.startswith(b"/") or copy.path.endswith(_DELETED) or copy.is_served or is_alike
     if stat.S_ISCHR(copy.mode):  # a terminal is relayed through another
         return original.path.startswith(b"/dev/") and copy.path.startswith(b"/dev/")

@@ -92,6 +92,7 @@ class OutputOrder:
     def serve(self, stack: contextlib.ExitStack) -> None:
         """Until `stack` is closed, the body's changes of files wait for its output."""
         self._tell_proxy = stack.enter_context(self._link.guarding_output(self._epoll.fileno(), self._before_file))
+        self._forget_written()
 
     def close(self) -> None:
         """Read no output any more."""

@@ -73,7 +73,6 @@ class SyncPoints:
         asyncio.get_running_loop().add_reader(self._shims_end, self._take_questions)
         self._outputs.register(readable, select.EPOLLIN)
         self._guarded[job] = after
-        tell(Guarded.CHANGES)
         self.pause(job, is_paused=False)
         try:
             yield tell
