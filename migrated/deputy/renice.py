@@ -17,6 +17,7 @@ from migrated.core.affinity import granted
 from migrated.core.errors import ProcessGone
 from migrated.linux.core_pattern import NO_DUMP_LIMIT
 from migrated.linux.fork_child import fork_child
+from migrated.linux.private_uid import swapped
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.sched_attributes import SchedulerSettings
 from migrated.probe.status import state_of
@@ -96,7 +97,7 @@ def _set_limits(body: int, uid: int, gid: int, limits: Mapping[int, tuple[int, i
     Hard limits are never raised: this node may have its own reason for a lower limit than home's.
     """
     os.setresgid(gid, -1, -1)
-    os.setresuid(uid, -1, -1)
+    os.setresuid(swapped(uid), -1, -1)
     present = read_limits(body)
     for number, wanted in limits.items():
         if number == resource.RLIMIT_CORE and present[number][0] == NO_DUMP_LIMIT:
