@@ -44,9 +44,9 @@ test-slow: setup-lab ## the tests that repeat others, which the suite leaves out
 	@$(BIN)/python -m tests.support.c_libraries
 	@$(MAKE) --no-print-directory test MARKED=slow
 
-browser: setup-lab ## every page in a real Chromium, photographed into docs/screenshots (root)
-	@sh setup/browser.sh
-	$(BIN)/pytest tests/browser/walkthrough.py tests/browser/large_cluster.py $(PYTEST_ARGS)
+browser: setup-lab ## every page in Chromium and Firefox, photographed into docs/screenshots (root)
+	@sh setup/browser.sh --with-firefox
+	$(BIN)/pytest tests/browser/walkthrough.py tests/browser/controls.py tests/browser/large_cluster.py $(PYTEST_ARGS)
 
 faults: setup-lab ## every fault at every step of a move, a recovery and a placed start; about half an hour (root)
 	$(BIN)/python -m tests.e2e.fault_matrix

@@ -64,7 +64,7 @@ class CollectorOrders:
 
     async def _span(self, request: web.Request) -> web.Response:
         def ask(connection: sqlite3.Connection) -> dict[str, Any]:
-            return {"span": reading.span(connection), "nodes": reading.node_facts(connection), "now": time.time()}
+            return {"span": reading.shown_span(connection), "nodes": reading.node_facts(connection), "now": time.time()}
 
         try:
             body = await self._query_history(request, ask)
@@ -95,7 +95,7 @@ class CollectorOrders:
         found = await self._query_history(request, lambda connection: reading.processes_at(connection, node, t))
         for row in found["rows"]:
             is_quiet = is_idle(row.get("state", ""), row["cpu_percent"]) or is_helper(row.get("command", ""))
-            row["active"] = bool(row["node"]) or not is_quiet
+            row["active"] = bool(row["node"] or row.get("guest")) or not is_quiet
         return web.json_response(found)
 
     async def _csv(self, request: web.Request) -> web.Response:

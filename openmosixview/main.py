@@ -114,7 +114,7 @@ async def _serve_until_signalled(
     loop = asyncio.get_running_loop()
     ended = set_by_signals()
     paths = Paths.from_environment()
-    view = ViewState(paths, (options.collector_directory or default_directory(paths)).absolute())
+    view = ViewState(paths, (options.collector_directory or default_directory(paths)).absolute(), ended=ended)
     app = make_app(view, frozenset(options.name))
     async with serving(app, listener, tls, CLOSE_S, lambda request: has_session(request, view.sessions)):
         base = base_address(listener, tls, options.name[0] if options.name else "")

@@ -71,11 +71,8 @@ class Moves:
         except MosixError as error:
             move |= {"state": "failed", "message": error.message}
         else:
-            frozen = result.get("frozen_ms")
-            note = f", frozen for {frozen:.0f} ms" if isinstance(frozen, int | float) else ""
-            where = {"home": "home", "balance": "where the balancer wants it"}.get(str(to), f"to node {to}")
             name = f"Process {who['pid']}" + ("" if self._is_here(move["home"]) else f" of node {move['home']}")
-            move |= {"state": "done", "message": f"{name} moved {where}{note}."}
+            move |= {"state": "done", "message": f"{name} {_outcome(result, to)}."}
         self._publish()
         self._ended(move)
         self._live.look_now()
@@ -90,3 +87,13 @@ class Moves:
 
     def _publish(self) -> None:
         self._live.tell("moves", list(self._moves.values()))
+
+
+def _outcome(result: dict[str, Any], to: int | str) -> str:
+    """What the daemon has done with a request to move a process `to` a node, "home" or "balance"."""
+    if result.get("already"):
+        why = "the balancer knows no better node" if to == "balance" else "it is there already"
+        return f"stays on node {result.get('target')}: {why}"
+    frozen = result.get("frozen_ms")
+    where = "home" if to == "home" else f"to node {result.get('target', to)}"
+    return f"moved {where}" + (f", frozen for {frozen:.0f} ms" if isinstance(frozen, int | float) else "")

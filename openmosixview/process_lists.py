@@ -72,8 +72,10 @@ class ProcessLists:
 
         async def one(node: int) -> None:
             here = self.is_here(node)
+            number = self._live.cluster["own_node"] if here else node
+            asked = replace(wanted, node=0) if wanted.node == number else wanted  # each node calls itself 0
             listed = await (
-                self._list_local(wanted, with_reasons) if here else self._list_remote(node, wanted, with_reasons)
+                self._list_local(asked, with_reasons) if here else self._list_remote(node, asked, with_reasons)
             )
             found.rows += listed.rows
             found.total += listed.total
@@ -86,7 +88,7 @@ class ProcessLists:
             for node in nodes:
                 tasks.create_task(one(node))
         found.rows.sort(key=lambda row: row.home)
-        found.rows, _ = page_of(found.rows, wanted)
+        found.rows, _ = page_of(found.rows, replace(wanted, node=None))
         return found
 
     async def one(self, node: int, pid: int) -> ProcessRow:

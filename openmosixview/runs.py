@@ -7,14 +7,16 @@ terminal if it must outlive the server.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
+import re
 import shlex
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
 from omprotocol.static_map import MAX_NODE
@@ -31,6 +33,10 @@ PLACES = {"free": ["-l"], "wide": ["--wide"], "home": ["-h"], "nomig": ["-L"], "
 DECAYS = {"": [], "cpu": ["-c"], "io": ["-i"], "none": ["-n"], "slow": ["-s"], "fast": ["-f"]}
 AFTER_EXEC = {"": [], "ends": ["-e"], "stays": ["-E"]}
 FOR_CHILDREN = {"": [], "no": ["-r"], "yes": ["-R"]}
+FILE_POLL_S = 0.2
+_ONLY_WORDS = re.compile(r"""(?! *\w+=)(?:[\w ./:,+=@%-]|'[^']*'|"[^"$`\\]*")*""")
+"""A line in which a shell would do nothing but split the words and remove their quotes."""
+_BUILT_IN = frozenset({".", ":", "cd", "command", "eval", "exec", "exit", "export", "set", "type", "ulimit", "umask"})
 
 Spawn = Callable[[Awaitable[None]], None]
 
@@ -39,7 +45,7 @@ def mosrun_words(order: Mapping[str, Any]) -> list[str]:
     """Translate a run request into mosrun's arguments. Raises MosixError `bad-request`.
 
     Fields of the request:
-    command: the command line, with shell quoting but no expansion.
+    command: the command line.  It is given to `sh -c`, unless it only names a program and its arguments.
     argv0: replaces the program's argv[0].
     place: free, wide, home, nomig, keep (inherit the server's lock setting) or nodes.
     nodes, force, unlock: for place "nodes", a list such as 1-3,7; run even if none is available; allow later moves.
@@ -51,12 +57,13 @@ def mosrun_words(order: Mapping[str, Any]) -> list[str]:
     line, place = order.get("command"), order.get("place", "free")
     if not isinstance(line, str) or len(line) > 4096 or "\0" in line:
         raise bad("A command line is expected.")
-    try:
-        program = shlex.split(line)
-    except ValueError as error:
-        raise bad(f"The command line is not complete: {error}.") from None
-    if not program:
+    program = shlex.split(line) if _ONLY_WORDS.fullmatch(line) else None
+    if program == []:
         raise bad("Which program shall run?")
+    if program is None or program[0] in _BUILT_IN:
+        if order.get("argv0"):
+            raise bad("This command line needs a shell, so its argv[0] cannot be set.")
+        program = ["sh", "-c", line]
     if place == "nodes":
         nodes = str(order.get("nodes", "")).replace(" ", "")
         if not nodes or len(nodes) > 400 or not set(nodes) <= set("0123456789,-") or not nodes[0].isdecimal():
@@ -108,6 +115,12 @@ def working_folder(order: Mapping[str, Any]) -> str:
     return os.path.join(os.environ.get("HOME") or "/", os.path.expanduser(folder))
 
 
+def output_file(order: Mapping[str, Any]) -> str:
+    """Where a program with a checkpoint writes, since a pipe to the view could not be saved; otherwise empty."""
+    checkpoint = order.get("checkpoint")
+    return os.path.join(working_folder(order), f"{os.path.expanduser(checkpoint)}.out") if checkpoint else ""
+
+
 def _checkpoint(order: Mapping[str, Any]) -> list[str]:
     words = []
     for name in "checkpoint", "every":
@@ -139,10 +152,14 @@ def _flags(order: Mapping[str, Any], **flags: str) -> list[str]:
 
 
 class StartedRun:
-    """One started program. `node` is its target node in a parallel run, otherwise 0."""
+    """One started program. `node` is its target node in a parallel run, otherwise 0.
 
-    def __init__(self, number: int, words: list[str], node: int = 0) -> None:
+    `group`: the number of the first of the programs that were started together.
+    """
+
+    def __init__(self, number: int, group: int, words: list[str], node: int = 0) -> None:
         self.number = number
+        self.group = group
         self.node = node
         self.command = shlex.join(words)[:500]
         self.output = bytearray()
@@ -150,6 +167,7 @@ class StartedRun:
         self.pid = 0
         self.status: int | None = None
         self.message = ""
+        self.is_stopping = False
 
     def keep(self, chunk: bytes) -> None:
         """Append output, dropping the oldest bytes beyond OUTPUT_BYTES."""
@@ -168,6 +186,7 @@ class StartedRun:
         """Return the run as a JSON object. `status` is None while it runs, and negative if a signal ended it."""
         plain: dict[str, Any] = {"id": self.number, "command": self.command, "pid": self.pid, "status": self.status}
         plain |= {"message": self.message, "is_running": self.is_running, "node": self.node}
+        plain |= {"group": self.group, "is_stopping": self.is_stopping}
         plain["written_bytes"] = self.dropped_bytes + len(self.output)
         if with_output:
             plain |= {"output": self.output.decode("utf-8", "replace"), "dropped_bytes": self.dropped_bytes}
@@ -184,8 +203,11 @@ class StartedRuns:
         self._serial = itertools.count(1)
         self._runs: dict[int, StartedRun] = {}
 
-    def start(self, lines: Mapping[int, list[str]], folder: str = "") -> list[StartedRun]:
-        """Start one program per entry of `lines` (key: node, or 0), either all or none. Raises MosixError `busy`."""
+    def start(self, lines: Mapping[int, list[str]], folder: str = "", file: str = "") -> list[StartedRun]:
+        """Start one program per entry of `lines` (key: node, or 0), either all or none. Raises MosixError `busy`.
+
+        `file`: see `output_file`.
+        """
         running = sum(1 for run in self._runs.values() if run.is_running)
         if running + len(lines) > MAX_RUNNING:
             message = (
@@ -194,10 +216,12 @@ class StartedRuns:
             raise MosixError("busy", message)
         for number in [run.number for run in self._runs.values() if not run.is_running][:-MAX_KEPT]:
             del self._runs[number]
-        runs = [StartedRun(next(self._serial), ["mosrun", *words], node) for node, words in lines.items()]
+        numbers = {node: next(self._serial) for node in lines}
+        group = min(numbers.values())
+        runs = [StartedRun(numbers[node], group, ["mosrun", *words], node) for node, words in lines.items()]
         for run, words in zip(runs, lines.values(), strict=True):
             self._runs[run.number] = run
-            self._spawn(self._watch(run, [*self._mosrun, *words], folder or working_folder({})))
+            self._spawn(self._watch(run, [*self._mosrun, *words], folder or working_folder({}), file))
         return runs
 
     def get(self, number: int) -> StartedRun:
@@ -211,36 +235,64 @@ class StartedRuns:
         """All runs, newest first."""
         return [run.as_plain(False) for run in reversed(self._runs.values())]
 
-    def stop(self, number: int) -> None:
-        """Send SIGTERM to a program's process group. Raises MosixError."""
+    def stop(self, number: int, signo: signal.Signals) -> None:
+        """Send a signal to a program's process group. Raises MosixError."""
         run = self.get(number)
         if run.pid and run.status is None:
-            _signal_group(run.pid, signal.SIGTERM)
+            run.is_stopping = True
+            _signal_group(run.pid, signo)
 
-    async def _watch(self, run: StartedRun, argv: list[str], folder: str) -> None:
-        try:
-            process = await asyncio.create_subprocess_exec(
-                *argv,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.STDOUT,
-                start_new_session=True,
-                cwd=folder,
-            )
-        except OSError as error:
-            run.message = f"It could not be started in {folder}: {error.strerror}."
-            self._ended(run)
-            return
-        run.pid = process.pid
-        try:
-            assert process.stdout is not None
-            while chunk := await process.stdout.read(65536):
-                run.keep(chunk)
-            run.status = await process.wait()
-        finally:
-            if process.returncode is None:
-                await _end(process)
+    async def _watch(self, run: StartedRun, argv: list[str], folder: str, file: str) -> None:
+        with contextlib.ExitStack() as files:
+            try:
+                writer, reader = files.enter_context(_opened_output(file)) if file else (None, None)
+                process = await asyncio.create_subprocess_exec(
+                    *argv,
+                    stdin=asyncio.subprocess.DEVNULL,
+                    stdout=writer or asyncio.subprocess.PIPE,
+                    stderr=asyncio.subprocess.STDOUT,
+                    start_new_session=True,
+                    cwd=folder,
+                )
+            except OSError as error:
+                run.message = f"It could not be started: {error.filename or folder}: {error.strerror}."
+                self._ended(run)
+                return
+            run.pid = process.pid
+            try:
+                await (_read_file(run, process, reader) if reader else _read_pipe(run, process))
+                run.status = await process.wait()
+            finally:
+                if process.returncode is None:
+                    await _end(process)
         self._ended(run)
+
+
+@contextlib.contextmanager
+def _opened_output(path: str) -> Iterator[tuple[BinaryIO, BinaryIO]]:
+    """A file opened for appending, and for reading what is appended.  Raises OSError."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK  # a FIFO must not block the view
+    with open(os.open(path, flags, 0o600), "ab") as writer, open(f"/proc/self/fd/{writer.fileno()}", "rb") as reader:
+        os.set_blocking(writer.fileno(), True)
+        reader.seek(0, os.SEEK_END)
+        yield writer, reader
+
+
+async def _read_pipe(run: StartedRun, process: asyncio.subprocess.Process) -> None:
+    assert process.stdout is not None
+    while chunk := await process.stdout.read(OUTPUT_BYTES):
+        run.keep(chunk)
+
+
+async def _read_file(run: StartedRun, process: asyncio.subprocess.Process, file: BinaryIO) -> None:
+    while True:
+        has_ended = process.returncode is not None
+        if chunk := await asyncio.to_thread(file.read, OUTPUT_BYTES):
+            run.keep(chunk)
+        elif has_ended:
+            return
+        else:
+            await asyncio.sleep(FILE_POLL_S)
 
 
 def mosrun_command() -> list[str]:

@@ -52,10 +52,6 @@ class Sessions:
         self._sessions[key] = self._clock()
         return True
 
-    def forget(self, cookie: str) -> None:
-        """End a session."""
-        self._sessions.pop(_digest(cookie), None)
-
 
 def _digest(secret: str) -> bytes:
     # Secrets are looked up by digest, so the timing of a comparison reveals nothing about them.

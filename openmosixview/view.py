@@ -40,13 +40,15 @@ class ViewState:
     user: ViewUser = field(default_factory=current_user)
     mosrun: list[str] | None = None
     period_s: float = 1.0
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when the server is to exit."""
 
     def __post_init__(self) -> None:
         self.client = ControlClient(self.paths.control_socket)
         self.sessions = Sessions(time.monotonic)
         self.live = Live(self.client, self.period_s)
         self.lists = ProcessLists(self.client, self.live, self.user)
-        self.collector = CollectorControl(self.collector_dir)
+        self.collector = CollectorControl(self.collector_dir, self.paths.run_dir)
         self.moves = Moves(self.client, self.live, self._spawn, self._move_ended)
         self.runs = StartedRuns(self._spawn, self._run_ended, self.mosrun)
         self._tasks: asyncio.TaskGroup | None = None

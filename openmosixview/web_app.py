@@ -6,6 +6,7 @@ The routes for the cluster, nodes, processes and the collector are in the `*_ord
 from __future__ import annotations
 
 import asyncio
+import signal
 import socket
 from collections.abc import AsyncIterator
 from typing import Any
@@ -17,13 +18,13 @@ from omprotocol.version import VERSION
 from openmosixview.checkpoints_route import CheckpointsRoute
 from openmosixview.cluster_orders import ClusterOrders
 from openmosixview.collector_orders import CollectorOrders
-from openmosixview.guard import Guard, cookie_name
+from openmosixview.guard import Guard
 from openmosixview.json_requests import body_of, errors_as_json, path_number
 from openmosixview.metrics_route import MetricsRoute
 from openmosixview.node_orders import NodeOrders
 from openmosixview.pages import add_pages
 from openmosixview.process_orders import ProcessOrders
-from openmosixview.runs import mosrun_words, parallel_words, working_folder
+from openmosixview.runs import mosrun_words, output_file, parallel_words, working_folder
 from openmosixview.timeline_route import TimelineRoute
 from openmosixview.view import ViewState
 
@@ -57,7 +58,7 @@ def make_app(view: ViewState, names: frozenset[str] = frozenset()) -> web.Applic
 
 
 class _General:
-    """Request handlers for the event stream, the About dialog, logout and running programs."""
+    """Request handlers for the event stream, the About dialog, ending the view, and running programs."""
 
     def __init__(self, view: ViewState) -> None:
         self._view = view
@@ -70,7 +71,7 @@ class _General:
         app.router.add_get("/api/runs", self._runs)
         app.router.add_post("/api/runs", self._start)
         app.router.add_get("/api/runs/{number}", self._run)
-        app.router.add_post("/api/runs/{number}/stop", self._stop)
+        app.router.add_post("/api/runs/{number}/{how:stop|kill}", self._stop)
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
         async with self._view.live.page() as page:
@@ -103,8 +104,8 @@ class _General:
             body["error"] = error.message
         return web.json_response(body)
 
-    async def _exit(self, request: web.Request) -> web.Response:
-        self._view.sessions.forget(request.cookies.get(cookie_name(request), ""))
+    async def _exit(self, _request: web.Request) -> web.Response:
+        self._view.ended.set()
         return web.json_response({})
 
     async def _runs(self, _request: web.Request) -> web.Response:
@@ -120,7 +121,7 @@ class _General:
             lines, down = parallel_words(order, cluster["nodes"])
         else:
             lines = {0: mosrun_words(order)}
-        runs = self._view.runs.start(lines, working_folder(order))
+        runs = self._view.runs.start(lines, working_folder(order), output_file(order))
         self._view.said(f"started {runs[0].command}" + (f" and {len(runs) - 1} more" if len(runs) > 1 else ""))
         return web.json_response({"runs": [run.as_plain(with_output=True) for run in runs], "down": down}, status=201)
 
@@ -129,5 +130,6 @@ class _General:
         return web.json_response(run.as_plain(with_output=True))
 
     async def _stop(self, request: web.Request) -> web.Response:
-        self._view.runs.stop(path_number(request, "number", 10**9))
+        signo = signal.SIGKILL if request.match_info["how"] == "kill" else signal.SIGTERM
+        self._view.runs.stop(path_number(request, "number", 10**9), signo)
         return web.json_response({})

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.same_people import SamePeople
+from migrated.linux import kernel_features
 from migrated.linux.user_namespace import why_unavailable
 from omdiscd import __version__
 from omdiscd.admin.verbs import whole
@@ -59,6 +60,7 @@ class Probed(msgspec.Struct):
     `untried` is why it could not make that test, or empty.
     `lacks_private_uids`: why it cannot give guests a private uid, or empty; None if its release gives none.
     `times_s`: its time of day when it got the probe, and when it answered.
+    `problems`: the devices that it lacks now, which its profile does not show before a reload.
     """
 
     heard: list[str]
@@ -69,6 +71,7 @@ class Probed(msgspec.Struct):
     times_s: tuple[float, float] | None = None
     same_people: SamePeople | None = None
     lacks_private_uids: str | None = None
+    problems: list[str] = []
 
 
 class Doctor:
@@ -220,16 +223,21 @@ class Doctor:
         probed = _as_probed(await self._node.call_peer(member.node, PROBE_VERB, {}, 2 * PEER_TIMEOUT_S))
         clocks = verdicts.clocks((asked_s, time.time()), probed.times_s)
         heard = self._membership.paths_heard(member.node, began)
-        there = await self._ports.try_ports(member.node, is_thorough=True)
-        untried = [f"it could not try the ports of this node: {probed.untried}"] if probed.untried else []
         network = self._node.config.network
         return [
             check_users(probed.lacks_private_uids, probed.same_people or False, users, probed.users),
             check_people(member.node, probed.same_people, users, probed.users),
             clocks,
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
-            *verdicts.streams(dict(there), dict(probed.tried), untried),
+            *await self._streams(member.node, probed),
         ]
+
+    async def _streams(self, node: int, probed: Probed) -> list[Finding]:
+        if probed.problems:  # it cannot serve its MFS port then, which would look like a firewall
+            return [Finding("devices", "failed", f"it cannot take guests: {'; '.join(probed.problems)}")]
+        there = await self._ports.try_ports(node, is_thorough=True)
+        untried = [f"it could not try the ports of this node: {probed.untried}"] if probed.untried else []
+        return verdicts.streams(dict(there), dict(probed.tried), untried)
 
     @property
     def _has_seeds(self) -> bool:
@@ -246,8 +254,9 @@ class Doctor:
         users = await asyncio.to_thread(_ordinary_users)
         times_s = asked_s, time.time()
         declared = self._node.config.accounts.same_people
+        problems = [problem for problem in kernel_features.problems() if problem.startswith("/dev/")]
         return msgspec.structs.asdict(
-            Probed(heard, users, tried, untried, self._has_seeds, times_s, declared, why_unavailable())
+            Probed(heard, users, tried, untried, self._has_seeds, times_s, declared, why_unavailable(), problems)
         )
 
     async def _send_beacons(self, node: int) -> None:

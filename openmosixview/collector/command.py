@@ -63,7 +63,7 @@ def parser() -> ArgumentParser:
 def _collector(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     paths = Paths.from_environment()
-    control = CollectorControl((options.directory or default_directory(paths)).absolute())
+    control = CollectorControl((options.directory or default_directory(paths)).absolute(), paths.run_dir)
     if options.start:
         return _background(control, paths)
     if options.foreground:
@@ -104,15 +104,12 @@ def _export(control: CollectorControl, options: Namespace) -> None:
 
 
 def _collect(control: CollectorControl, paths: Paths, ready: Callable[[], None]) -> int:
-    lock = control.take_lock()
-    try:
+    with control.locked():
         connection = open_history(control.history, create=True)
         try:
             asyncio.run(_until_signalled(HistorySampler(ControlClient(paths.control_socket), connection), ready))
         finally:
             connection.close()
-    finally:
-        os.close(lock)
     return EXIT_OK
 
 

@@ -6,6 +6,7 @@ signalled.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import re
@@ -14,6 +15,7 @@ import sqlite3
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -41,48 +43,44 @@ def default_directory(paths: Paths) -> Path:
 
 
 class CollectorControl:
-    """Controls the collector that uses `directory`. All methods may block."""
+    """Controls the collector that uses `directory`. All methods may block.
 
-    def __init__(self, directory: Path) -> None:
+    Root's collector holds a second lock in `run_dir`, from which other users learn that it runs.
+    """
+
+    def __init__(self, directory: Path, run_dir: Path | None = None) -> None:
         self.directory = directory
+        self._public_lock = None if run_dir is None else run_dir / LOCK_NAME
 
     @property
     def history(self) -> Path:
         """The path of the current history database."""
         return self.directory / FILE_NAME
 
-    def take_lock(self) -> int:
-        """Take the collector's lock. Returns the descriptor, which must stay open. Raises MosixError `running`."""
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Hold the collector's lock. Raises MosixError `running`."""
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-        fd = os.open(self.directory / LOCK_NAME, flags, 0o600)
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(fd)
-            raise MosixError("running", "A collector is running already.", EXIT_FAILED) from None
-        os.ftruncate(fd, 0)
-        os.write(fd, f"{os.getpid()}\n".encode())
-        return fd
+        with contextlib.ExitStack() as locks:
+            try:
+                locks.enter_context(_holding(self.directory / LOCK_NAME, 0o600))
+            except BlockingIOError:
+                raise MosixError("running", "A collector is running already.", EXIT_FAILED) from None
+            if self._public_lock is not None and os.geteuid() == 0:
+                with contextlib.suppress(BlockingIOError, FileNotFoundError):  # another has it, or no daemon has run
+                    locks.enter_context(_holding(self._public_lock, 0o644))
+            yield
 
     def running_pid(self) -> int:
         """PID of the running collector, 0 when none runs."""
-        try:
-            fd = os.open(self.directory / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-        except OSError:
-            return 0
-        try:
-            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            text = os.read(fd, 32).split()
-            return int(text[0]) if text and text[0].isdigit() else 0
-        finally:
-            os.close(fd)
-        return 0
+        return _holder(self.directory / LOCK_NAME)
 
     def state(self) -> dict[str, Any]:
         """Return the `state` ("on", "late" or "off") and a `message`, for the status indicator."""
         if not self.running_pid():
+            if self._public_lock is not None and os.geteuid() != 0 and _holder(self._public_lock):
+                message = "Root's collector is on, but only root can read its history. Your own collector is off."
+                return {"state": "off", "is_roots_on": True, "message": message}
             return {"state": "off", "message": "The collector is off."}
         try:
             connection = open_history(self.history)
@@ -168,3 +166,33 @@ class CollectorControl:
             raise MosixError("history", f"The history could not be changed: {error}.") from None
         finally:
             connection.close()
+
+
+@contextlib.contextmanager
+def _holding(path: Path, mode: int) -> Iterator[None]:
+    """Lock a PID file, and write this process's PID into it.  Raises BlockingIOError if it is locked."""
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.fchmod(fd, mode)
+        os.ftruncate(fd, 0)
+        os.write(fd, f"{os.getpid()}\n".encode())
+        yield
+    finally:
+        os.close(fd)
+
+
+def _holder(path: Path) -> int:
+    """The PID in a PID file that is locked; otherwise 0."""
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+    except OSError:
+        return 0
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        text = os.read(fd, 32).split()
+        return int(text[0]) if text and text[0].isdigit() else 0
+    finally:
+        os.close(fd)
+    return 0

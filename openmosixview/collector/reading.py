@@ -8,6 +8,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import math
 import sqlite3
 import zlib
 from collections.abc import Iterator
@@ -32,13 +33,23 @@ def span(connection: sqlite3.Connection) -> tuple[int, int] | None:
     return (min(row[0] for row in found), max(row[1] for row in found)) if found else None
 
 
+def shown_span(connection: sqlite3.Connection) -> tuple[int, int] | None:
+    """Like `span`, but up to the last checkpoint or migration, which may have come after the last sample."""
+    if (sampled := span(connection)) is None:
+        return None
+    last = (connection.execute(f"SELECT max(t) FROM {table}").fetchone()[0] or 0 for table in ("marks", "moves"))
+    return sampled[0], max(sampled[1], *map(math.ceil, last))
+
+
 def series(connection: sqlite3.Connection, start: int, end: int) -> dict[str, Any]:
     """Return each node's load and memory use within [start, end], in per mille and in at most MAX_POINTS steps.
 
     The result is {"step", "start", "end", "nodes": {number: {"load": [[t, avg, min, max], …], "mem": […]}}}. A load of
     1000 is one runnable process per processor.
     """
-    step = STEPS_S[0]
+    any_sample = "SELECT 1 FROM samples WHERE step = ? AND t BETWEEN ? AND ? LIMIT 1"
+    stored = (one for one in STEPS_S if connection.execute(any_sample, (one, start, end)).fetchone())
+    step = max(stored, default=STEPS_S[0])  # with a finer step, a graph would take old samples for gaps
     while (end - start) / step > MAX_POINTS:
         step *= 2
     nodes: dict[int, dict[str, list[list[int]]]] = {}

@@ -44,7 +44,9 @@ TOLD_PROCESSES = 20
 """Processes recorded per snapshot of another node: migrated ones first, then the busiest."""
 THIN_EVERY = 180
 CURSOR = ("life", "serial")
-KEPT_FIELDS = ("pid", "user", "node", "nmigs", "state", "nice", "cpu_percent", "rss_bytes", "time_s", "command")
+KEPT_FIELDS = (
+    "pid", "user", "node", "nmigs", "state", "nice", "cpu_percent", "rss_bytes", "time_s", "command", "guest", "jail_of"
+)  # fmt: skip
 
 
 class HistorySampler:

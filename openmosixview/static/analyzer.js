@@ -1,6 +1,6 @@
 // openMosixanalyzer: load and memory over the collected time, for the cluster and for each node.
 
-import { follow, get, hostName, post } from "./api.js";
+import { follow, get, hostName, known as knownTopic, post } from "./api.js";
 import { Chart, lineColour, statistics } from "./chart.js";
 import { attribute, h, icon, replace, text } from "./dom.js";
 import { megabytes, moment, roughly } from "./format.js";
@@ -242,7 +242,9 @@ async function refresh() {
   fillHistories();
   if (!known.span) {
     if (known.code && known.code !== "no-history") return showEmpty("The history cannot be shown", known.why, false);
-    return showEmpty("Nothing was collected yet", "Start the collector: it records load, memory and migrations of all nodes every ten seconds.", true);
+    const collector = knownTopic("collector");
+    const roots = collector?.is_roots_on ? `${collector.message} ` : "";
+    return showEmpty("Nothing was collected yet", `${roots}Start the collector: it records load, memory and migrations of all nodes every ten seconds.`, true);
   }
   const last = view.history ? known.span[1] : Math.max(known.now, known.span[1]);
   if (view.length !== null) {

@@ -41,7 +41,7 @@ async function answer(response) {
   return body;
 }
 
-const GONE = { code: "gone", message: "The view does not answer. Start openmosixview again in its terminal, and open the address it prints." };
+export const GONE = { code: "gone", message: "The view does not answer. Start openmosixview again in its terminal, and open the address it prints." };
 
 export async function get(path) {
   let response;
@@ -108,6 +108,11 @@ document.addEventListener("visibilitychange", () => {
   source.close();
   if (!document.hidden) connect();
 });
+
+export function disconnect() {
+  source?.close();
+  source = null;
+}
 
 export function connect() {
   source?.close();

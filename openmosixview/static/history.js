@@ -20,7 +20,7 @@ const body = h("tbody");
 const empty = h("div", { class: "empty" }, h("strong", {}, "Reading the history…"));
 const COLUMNS = [
   ["pid", "pid", "number", "", (row) => row.pid],
-  ["node", "ran on", "place", "", (row) => (row.node ? `${row.node} ${hostName(row.node)}` : "home")],
+  ["node", "ran on", "place", "", placeOf],
   ["user", "user", "", "", (row) => row.user],
   ["state", "stat", "", "less", (row) => row.state],
   ["cpu_percent", "CPU %", "number", "", (row) => Math.round(row.cpu_percent)],
@@ -43,6 +43,11 @@ replace(
     empty,
   ),
 );
+
+function placeOf(row) {
+  if (row.jail_of) return `${nodes.value} ${hostName(nodes.value)}, guest of node ${row.jail_of}`;
+  return row.node ? `${row.node} ${hostName(row.node)}` : "home";
+}
 
 let moments = [];
 let rows = [];

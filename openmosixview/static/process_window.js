@@ -100,23 +100,30 @@ export function openProcessWindow(row) {
 
   function onCluster(cluster) {
     const key = JSON.stringify(cluster.nodes.map((node) => [node.node, node.name, node.up, node.flags.includes("block")]));
-    if (nodes.dataset.key === key) return;
-    nodes.dataset.key = key;
-    replace(nodes, cluster.nodes.length > NODE_BUTTONS ? nodeList(cluster.nodes) : cluster.nodes.map(nodeButton));
-    markPlace();
-    allow();
+    if (nodes.dataset.key !== key) {
+      nodes.dataset.key = key;
+      replace(nodes, cluster.nodes.length > NODE_BUTTONS ? nodeList(cluster.nodes) : cluster.nodes.map(nodeButton));
+      markPlace();
+      allow();
+    }
+    cluster.nodes.forEach(showLoad);
+  }
+
+  function showLoad(node) {
+    const [label, option] = [`[data-node="${node.node}"] .soft`, `option[value="${node.node}"]`].map((selector) => nodes.querySelector(selector));
+    if (label) text(label, node.up ? loadOf(node) : "down");
+    if (option) text(option, `${nodeTitle(node)}, load ${loadOf(node)}`);
   }
 
   const whyNot = (node) => (!node.up ? "The node is down." : node.flags.includes("block") && node.node !== origin ? "It accepts no guests." : "");
 
   function nodeButton(node) {
-    const load = h("span", { class: "soft" }, node.up ? loadOf(node) : "down");
-    return h("button", { type: "button", "data-node": node.node, "data-why": whyNot(node), onclick: () => move(node.node) }, nodeTitle(node), load);
+    return h("button", { type: "button", "data-node": node.node, "data-why": whyNot(node), onclick: () => move(node.node) }, nodeTitle(node), h("span", { class: "soft" }));
   }
 
   function nodeList(rows) {
     const able = rows.filter((node) => !whyNot(node)).sort((one, other) => one.busy - other.busy);
-    const list = h("select", { "aria-label": "Node" }, able.map((node) => h("option", { value: node.node }, `${nodeTitle(node)}, load ${loadOf(node)}`)));
+    const list = h("select", { "aria-label": "Node" }, able.map((node) => h("option", { value: node.node })));
     return [list, h("button", { type: "button", onclick: () => move(Number(list.value)) }, "Move")];
   }
 
@@ -144,12 +151,11 @@ export function openProcessWindow(row) {
 
   function showFacts(now, more) {
     isLocked = more.lock ?? now.lock;
-    const where = now.node ? `node ${now.node}` : origin ? `at home (node ${origin})` : "at home";
     replace(
       about,
       facts([
         ["User", now.user],
-        ["Where", where],
+        ["Where", placeOf(now, origin)],
         ["Migrations", String(more.nmigs ?? now.nmigs)],
         ["State", now.waiting ? "waiting" : now.state],
         ["CPU", `${now.cpu_percent.toFixed(1)}%, ${duration(now.time_s)} in all`],
@@ -214,6 +220,13 @@ export function openProcessWindow(row) {
   text(reasons, "Asking its daemon…");
   const unfollow = [follow("cluster", onCluster), follow("moves", onMoves)];
   refresh();
+}
+
+// `lister`: the node whose list has the row, which for a guest is its host.
+function placeOf(row, lister) {
+  if (row.node) return `node ${row.node}`;
+  if (row.jail_of) return `node ${lister}, as a guest from its home, node ${row.jail_of}`;
+  return lister ? `at home (node ${lister})` : "at home";
 }
 
 function explanation({ explain: { error }, sentences }) {

@@ -23,7 +23,12 @@ const COLUMNS = [
 ];
 
 const query = new URLSearchParams(location.search);
-const wanted = { home: query.get("home") ?? "", sort: "cpu", down: true, user: query.get("user") ?? "", text: query.get("text") ?? "", node: query.get("node") ?? "", offset: 0, reasons: false, everything: false };
+// The filters and the order are kept in the page's address, unless they have these values.
+const DEFAULTS = { home: "", sort: "cpu", down: true, user: "", text: "", node: "", reasons: false, everything: false };
+const wanted = { ...DEFAULTS, offset: 0 };
+for (const [name, usual] of Object.entries(DEFAULTS)) {
+  if (query.has(name)) wanted[name] = typeof usual === "boolean" ? query.get(name) === "true" : query.get(name);
+}
 const page = document.getElementById("page");
 const summary = h("span", { class: "soft" });
 const banner = h("div", { class: "banner", role: "alert", hidden: true });
@@ -31,8 +36,8 @@ const homes = h("select", { "aria-label": "Processes of" });
 const users = h("select", { "aria-label": "User" }, h("option", { value: "" }, "everybody"));
 const places = h("select", { "aria-label": "Where" });
 const search = h("input", { type: "search", placeholder: "command or pid", "aria-label": "Filter by command or pid", value: wanted.text });
-const reasons = h("input", { type: "checkbox" });
-const everything = h("input", { type: "checkbox" });
+const reasons = h("input", { type: "checkbox", checked: wanted.reasons });
+const everything = h("input", { type: "checkbox", checked: wanted.everything });
 const pause = h("input", { type: "checkbox" });
 const headers = COLUMNS.map(([key, label, kind, less]) =>
   h("th", { scope: "col", class: `${kind} ${less}` }, h("button", { type: "button", onclick: () => sortBy(key) }, label)),
@@ -94,7 +99,7 @@ function fill(made, row) {
   const [, home, node, user, state, cpu, memory, time, nice, nmigs, command] = made.cells;
   text(home, row.home ? placeName(row.home) : "");
   text(node, row.node ? placeName(row.node) : row.guest || row.jail_of ? "here" : "home");
-  node.title = row.node ? `It runs on node ${row.node}.` : "It is at home.";
+  node.title = row.node ? `It runs on node ${row.node}.` : row.jail_of ? `Its home is node ${row.jail_of}.` : "It is at home.";
   text(user, row.user);
   text(state, row.state);
   text(cpu, Math.round(row.cpu_percent));
@@ -209,6 +214,8 @@ function turn(pages) {
 function change(values) {
   Object.assign(wanted, values.offset === undefined ? { offset: 0 } : {}, values);
   COLUMNS.forEach(([key], index) => attribute(headers[index], "aria-sort", key === wanted.sort ? (wanted.down ? "descending" : "ascending") : null));
+  const changed = new URLSearchParams(Object.keys(DEFAULTS).filter((name) => wanted[name] !== DEFAULTS[name]).map((name) => [name, wanted[name]]));
+  history.replaceState(null, "", `?${changed}`);
   refresh();
 }
 

@@ -6,6 +6,7 @@ import { status } from "./format.js";
 import { runOutput } from "./run_output.js";
 import { openWindow } from "./window.js";
 
+const MAX_NODE = 65535;
 const PLACES = [
   ["wide", "On the whole cluster (--wide)"],
   ["nodes", "On a chosen node"],
@@ -29,11 +30,11 @@ const DECAYS = [
 const AFTER_EXEC = [["", "as it is usual"], ["ends", "ends there"], ["stays", "stays"]];
 const CHILDREN = [["", "as it is usual"], ["yes", "yes"], ["no", "no"]];
 
-let lastOrder = { command: "", folder: "", place: "wide", decay: "", nodes: "", force: false, unlock: false, rate: 975, interval_s: 2, exec: "", children: "", argv0: "", checkpoint: "", every: "", first: 1, last: 0, inverse: false };
+let lastOrder = { command: "", folder: "", place: "wide", decay: "", nodes: "", force: false, unlock: false, rate: 975, interval_s: 2, exec: "", children: "", argv0: "", checkpoint: "", every: "", first: 1, last: MAX_NODE, inverse: false };
 
 export function openRunWindow() {
   const made = openWindow("Run a program on the cluster", { onclose: () => outputs.end() });
-  const command = h("input", { type: "text", value: lastOrder.command, placeholder: "for example: ninja -C build", spellcheck: "false", autocomplete: "off", name: "command" });
+  const command = h("input", { type: "text", value: lastOrder.command, placeholder: "as in a shell, for example: make -j$(mosctl nproc)", spellcheck: "false", autocomplete: "off", name: "command" });
   const folder = h("input", { type: "text", value: lastOrder.folder, placeholder: "your home folder", spellcheck: "false", autocomplete: "off", name: "folder" });
   const nodes = h("input", { type: "text", value: lastOrder.nodes, placeholder: "for example 2 or 1-3,7", autocomplete: "off", name: "nodes" });
   const called = h("input", { type: "text", value: lastOrder.argv0, placeholder: "its path", spellcheck: "false", autocomplete: "off", name: "argv0" });
@@ -53,14 +54,16 @@ export function openRunWindow() {
     h("label", {}, force, "Run anyway when none of them can take it"),
     h("label", {}, unlock, "May migrate on from there"),
   );
-  const nodeNumber = (name, value) => h("input", { type: "number", min: "1", max: "65535", value: String(value), name });
+  const nodeNumber = (name, value) => h("input", { type: "number", min: "1", max: String(MAX_NODE), value: String(value), name });
   const first = nodeNumber("first", lastOrder.first);
-  const last = nodeNumber("last", lastOrder.last || Math.max(1, ...(known("cluster")?.nodes ?? []).map((row) => row.node)));
+  const last = nodeNumber("last", lastOrder.last === MAX_NODE ? "" : lastOrder.last);
+  last.placeholder = "the last";
   const inParallel = h(
     "div",
     { class: "group" },
     h("div", { class: "row" }, h("label", { class: "row" }, "Once on every node from", first), h("label", { class: "row" }, "to", last)),
     h("label", {}, inverse, "Inverse: on all nodes outside of these"),
+    h("span", { class: "why" }, "On every node, the program sees the host name and the files of this node. The heading above each output says where it ran."),
   );
   const ownDecay = h("div", { class: "row" }, h("label", { class: "row" }, "Keep", rate, "of 1000"), h("label", { class: "row" }, "every", interval, "seconds"));
   const select = (options, chosen) => {
@@ -84,11 +87,12 @@ export function openRunWindow() {
   const decays = choices("decay", DECAYS, lastOrder.decay, showDecay);
   showDecay(lastOrder.decay);
   showPlace(lastOrder.place);
+  const refused = h("div", { class: "banner", role: "alert", hidden: true });
   const state = h("p", { class: "why", role: "status" });
-  const list = h("div", { class: "group" }, h("pre", { class: "output", "aria-label": "Output of the program" }));
-  const outputs = runOutput(list, show);
+  const outputs = runOutput(show);
   const execute = h("button", { type: "button", class: "main" }, "Execute");
   const stop = h("button", { type: "button", disabled: true }, "Stop");
+  const kill = h("button", { type: "button", class: "danger", hidden: true }, "Kill");
   const rare = h(
     "details",
     { class: "rare" },
@@ -107,18 +111,26 @@ export function openRunWindow() {
     h("fieldset", { class: "card pad group" }, h("legend", {}, "Where"), places, onNodes, inParallel),
     h("div", { class: "command-line" }, h("label", { class: "field" }, h("span", {}, "Checkpoint file (--checkpoint)"), checkpoint), h("label", { class: "field" }, h("span", {}, "Saved every"), every)),
     rare,
-    h("div", { class: "group" }, h("h3", {}, "Output"), state, list),
+    refused,
+    h("div", { class: "group" }, h("h3", {}, "Output"), outputs.list, state, outputs.sections),
   );
   made.foot.hidden = false;
-  made.foot.append(stop, h("button", { type: "button", onclick: () => made.close() }, "Close"), execute);
+  made.foot.append(stop, kill, h("button", { type: "button", onclick: () => made.close() }, "Close"), execute);
   text(state, `It runs as ${known("user")?.name ?? "you"} on this node, with the settings of mosrun, and ends when the view ends.`);
 
-  let down = [];
+  // Execute is disabled while the program that is shown runs, until the command line is edited.
+  let isEdited = false;
+  let isStarting = false;
+  let started = { runs: [], down: [] };
+  const running = () => outputs.runs().filter((run) => run.is_running);
+  const allowExecute = () => (execute.disabled = isStarting || (running().length > 0 && !isEdited));
+
   function show(runs, problem = "") {
-    const running = runs.filter((run) => run.is_running);
-    stop.disabled = !running.length;
-    execute.disabled = running.length > 0;
-    text(state, problem || (runs[0].node ? together(runs, running, down) : alone(runs[0])));
+    stop.disabled = !running().length;
+    kill.hidden = !running().some((run) => run.is_stopping);
+    allowExecute();
+    const down = runs[0]?.id === started.runs[0]?.id ? started.down : [];
+    text(state, problem || (runs[0].node ? together(runs, running(), down) : alone(runs[0])));
   }
 
   async function start() {
@@ -138,24 +150,40 @@ export function openRunWindow() {
       checkpoint: checkpoint.value,
       every: checkpoint.value && every.value,
       first: Number(first.value),
-      last: Number(last.value),
+      last: Number(last.value) || MAX_NODE,
       inverse: inverse.checked,
     };
+    isStarting = true;
+    allowExecute();
     try {
-      const started = await post("/api/runs", lastOrder);
-      down = started.down;
+      started = await post("/api/runs", lastOrder);
+      isEdited = false;
+      refused.hidden = true;
       outputs.follow(started.runs);
-      list.scrollIntoView({ block: "nearest" });
+      outputs.sections.scrollIntoView({ block: "nearest" });
     } catch (refusal) {
-      text(state, refusal.message);
+      showRefusal(refusal);
     }
+    isStarting = false;
+    allowExecute();
   }
+
+  function showRefusal(refusal) {
+    text(refused, refusal.message);
+    refused.hidden = false;
+    refused.scrollIntoView({ block: "nearest" });
+  }
+
+  const end = (how) => Promise.all(running().map((run) => post(`/api/runs/${run.id}/${how}`, {}))).catch(showRefusal);
   execute.addEventListener("click", start);
-  command.addEventListener("keydown", (event) => event.key === "Enter" && start());
-  stop.addEventListener("click", () => {
-    const running = outputs.runs().filter((run) => run.is_running);
-    Promise.all(running.map((run) => post(`/api/runs/${run.id}/stop`, {}))).catch((refusal) => text(state, refusal.message));
+  command.addEventListener("keydown", (event) => event.key === "Enter" && execute.click());
+  command.addEventListener("input", () => {
+    isEdited = true;
+    allowExecute();
   });
+  stop.addEventListener("click", () => end("stop"));
+  kill.addEventListener("click", () => end("kill"));
+  outputs.look();
   command.focus();
 }
 
@@ -166,7 +194,7 @@ function alone(run) {
 function together(runs, running, down) {
   const failed = runs.filter((run) => !run.is_running && run.status !== 0);
   const missing = down.length ? ` Not run, since down: node ${down.join(", ")}.` : "";
-  return `On ${runs.length} nodes: ${running.length} running, ${runs.length - running.length - failed.length} done, ${failed.length} failed.${missing}`;
+  return `On ${runs.length} ${runs.length === 1 ? "node" : "nodes"}: ${running.length} running, ${runs.length - running.length - failed.length} done, ${failed.length} failed.${missing}`;
 }
 
 function choices(name, options, chosen, onchange) {

@@ -1,13 +1,13 @@
 // The parts shared by all pages: navigation bar with menus, migrations in progress, and status bar.
 
-import { connect, follow, get, known, post } from "./api.js";
-import { attribute, h, icon, text } from "./dom.js";
+import { GONE, connect, disconnect, follow, get, known, post } from "./api.js";
+import { attribute, h, icon, replace, text } from "./dom.js";
 import { bytes, moment } from "./format.js";
 import { menuBar } from "./menus.js";
 import { openRunWindow } from "./run_window.js";
 import { save, settings } from "./settings.js";
 import { askWhat } from "./what.js";
-import { facts, openWindow } from "./window.js";
+import { confirmed, facts, openWindow } from "./window.js";
 
 // Path, label, icon, and the key of its help text in what.js.
 const PAGES = [
@@ -59,13 +59,17 @@ export function startShell() {
   );
   follow("said", (news) => news.at > startedAt && say(news.text, news.ok));
   follow("collector", (news) => {
-    text(lamp, { on: "Collector on", late: "Collector late", off: "Collector off" }[news.state]);
-    attribute(lamp, "data-state", news.state);
+    text(lamp, news.is_roots_on ? "Root's collector on" : { on: "Collector on", late: "Collector late", off: "Collector off" }[news.state]);
+    attribute(lamp, "data-state", news.is_roots_on ? "on" : news.state);
     lamp.title = news.message;
   });
   follow("user", (user) => text(who, user.is_admin ? `${user.name}, administrator` : user.name));
   follow("moves", showMoves);
-  follow("connection", (news) => news.state !== "open" && say(news.message, false));
+  follow("cluster", () => {}); // for the host names
+  follow("connection", (news) => {
+    if (news.state !== "open") say(news.message, false);
+    else if (said.textContent === GONE.message) say("Ready");
+  });
   connect();
 }
 
@@ -83,7 +87,7 @@ const MENUS = [
     what: "collector",
     items: () => {
       const state = known("collector")?.state ?? "off";
-      const off = state === "off" ? "The collector is off." : "";
+      const off = state === "off" ? "Your collector is off." : "";
       return [
         { name: "Start", why: state === "off" ? "" : "It is on.", act: () => collector("start") },
         { name: "Stop", why: off, act: () => collector("stop") },
@@ -140,8 +144,10 @@ function openSettings() {
 const collector = (order) => attempt(() => post("/api/collector", { order }));
 
 async function leave() {
-  await attempt(() => post("/api/exit", {}));
-  location.assign("/");
+  const words = "This ends openmosixview for every browser, and the programs that were started with Run. Other jobs keep running.";
+  if (!(await confirmed("End the view", words, "End the view", true)) || !(await attempt(() => post("/api/exit", {})))) return;
+  disconnect();
+  replace(document.body, h("main", { class: "notice" }, h("h1", {}, "The view has ended"), h("p", {}, "Run openmosixview to start it again.")));
 }
 
 async function about() {

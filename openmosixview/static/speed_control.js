@@ -14,6 +14,7 @@ export function speedControl(node) {
   const number = h("input", { type: "number", min: "1", max: String(MAX_SPEED), "aria-label": label });
   let isChanging = false;
   let current = 0;
+  const send = (value) => attempt(() => post(`/api/nodes/${node}/set`, { name: "speed", value }));
 
   async function set(value) {
     const speed = Math.round(Number(value));
@@ -21,7 +22,7 @@ export function speedControl(node) {
       say(`A speed is a number within 1-${MAX_SPEED}.`, false);
       number.value = slider.value = current;
     } else if (speed !== current) {
-      await attempt(() => post(`/api/nodes/${node}/set`, { name: "speed", value: speed }));
+      await send(speed);
     }
     isChanging = false;
   }
@@ -33,11 +34,13 @@ export function speedControl(node) {
   number.addEventListener("input", () => (isChanging = true));
   number.addEventListener("change", () => set(number.value));
   number.addEventListener("blur", () => (isChanging = false));
+  // Escape closes the window, and a field that loses the focus reports its change.
+  number.addEventListener("keydown", (event) => event.key === "Escape" && (number.value = current));
+  const measured = h("button", { type: "button", onclick: () => send(null) }, "Use the measured speed");
   return {
-    element: h("div", { class: "speed" }, slider, number),
+    element: h("div", { class: "group" }, h("div", { class: "speed" }, slider, number), h("div", { class: "row" }, measured)),
     show(value, why) {
-      forbid(slider, why);
-      forbid(number, why);
+      for (const control of [slider, number, measured]) forbid(control, why);
       if (isChanging || value === current) return;
       current = value;
       slider.value = value;

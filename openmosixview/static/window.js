@@ -27,7 +27,10 @@ export function openWindow(title, { small = false, onclose = () => {} } = {}) {
     dialog.remove();
     onclose();
   });
-  dialog.addEventListener("click", (event) => event.target === dialog && dialog.close());
+  // A selection that begins inside the window and ends outside it also counts as a click on the backdrop.
+  let isPressedOutside = false;
+  dialog.addEventListener("pointerdown", (event) => (isPressedOutside = event.target === dialog));
+  dialog.addEventListener("click", (event) => isPressedOutside && event.target === dialog && dialog.close());
   document.body.append(dialog);
   dialog.showModal();
   return { dialog, heading, body, foot, close: () => dialog.close(), isOpen: () => dialog.open };

@@ -5,9 +5,11 @@ Each connection is made by a thread that enters the node's network namespace.  C
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 import threading
+from collections.abc import Iterator
 from typing import Self
 
 
@@ -19,6 +21,8 @@ class Tunnel:
         self._inner_port = inner_port
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
+        self._carried: set[socket.socket] = set()
+        self._is_cut = False
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self._thread.start()
 
@@ -31,13 +35,28 @@ class Tunnel:
         self._thread.join(30)
         os.close(self._network)
 
+    @contextlib.contextmanager
+    def cut(self) -> Iterator[None]:
+        """End all connections, and carry no new one meanwhile."""
+        self._is_cut = True
+        for outer in list(self._carried):
+            with contextlib.suppress(OSError):  # it has just ended
+                outer.shutdown(socket.SHUT_RDWR)
+        try:
+            yield
+        finally:
+            self._is_cut = False
+
     def _serve(self) -> None:
         while True:
             try:
                 outer, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._carry, args=(outer,), daemon=True).start()
+            if self._is_cut:
+                outer.close()
+            else:
+                threading.Thread(target=self._carry, args=(outer,), daemon=True).start()
 
     def _carry(self, outer: socket.socket) -> None:
         _enter_network(self._network)
@@ -49,8 +68,10 @@ class Tunnel:
         inner.settimeout(None)
         back = threading.Thread(target=_pump, args=(inner, outer), daemon=True)
         back.start()
+        self._carried.add(outer)
         _pump(outer, inner)
         back.join()
+        self._carried.remove(outer)
         outer.close()
         inner.close()
 

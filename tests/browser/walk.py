@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -25,21 +26,22 @@ _MIDDLE = """
     return box && [box.x + box.width / 2, box.y + box.height / 2];
 """
 _SETTLED = "return new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))"
+StartBrowser = Callable[[], contextlib.AbstractContextManager[Browser]]
 
 
 class Walk:
     """A visitor's actions.  Each waits for a state of the page or the cluster, never for a fixed time."""
 
-    def __init__(self, cluster: Cluster, browser: Browser, base: str, pictures: Path | None) -> None:
+    def __init__(self, cluster: Cluster, browser: Browser, address: ServedView, pictures: Path | None) -> None:
         self.cluster = cluster
         self.home: Node = cluster.nodes[1]
         self.browser = browser
-        self.base = base
+        self.address = address
         self._pictures = pictures
 
     def open(self, path: str) -> None:
         """Load a page and wait for its live data."""
-        self.browser.open(self.base + path)
+        self.browser.open(self.address.base + path)
         self.browser.wait("return document.querySelector('.status span:last-child')?.textContent", "the status bar")
 
     def click(self, label: str, inside: str = "body") -> None:
@@ -90,29 +92,38 @@ class Walk:
 
 
 @contextlib.contextmanager
-def walk(name: str, pictures: Path | None = None) -> Iterator[Walk]:
+def walk(name: str, pictures: Path | None = None, start_browser: StartBrowser = chromium) -> Iterator[Walk]:
     """Three nodes, the view of root on node 1, and a browser that has opened the printed address."""
-    with own_cluster(3, name) as cluster, served(cluster.nodes[1], None, PORT) as address, chromium() as browser:
-        made = Walk(cluster, browser, address.base, pictures)
+    with own_cluster(3, name) as cluster, served(cluster.nodes[1], None, PORT) as address, start_browser() as browser:
+        made = Walk(cluster, browser, address, pictures)
         browser.size(*WIDE)
         made.open(address.path)
         assert "token" not in browser.script("return location.href")
         yield made
 
 
+@dataclass
 class Address:
     """The address of a view from this machine: the base URL, and the path with the token that the view printed."""
 
-    def __init__(self, base: str, path: str) -> None:
-        self.base = base
-        self.path = path
+    base: str
+    path: str
+
+
+@dataclass
+class ServedView(Address):
+    """A view on a virtual node, with its process and the way to it."""
+
+    server: NodeProcess
+    tunnel: Tunnel
 
 
 @contextlib.contextmanager
-def served(node: Node, user: str | None, port: int) -> Iterator[Address]:
+def served(node: Node, user: str | None, port: int, options: Sequence[str] = ()) -> Iterator[ServedView]:
     """A view of some user on a node, reachable from here as by `ssh -L`."""
-    log = f"/tmp/view-{port}.log"
-    view = node.popen(["openmosixview", "--no-browser", "--port", str(port)], user=user, stdout=PIPE, stderr=log)
+    log = f"/tmp/view-{user}-{port}.log"
+    words = ["openmosixview", "--no-browser", "--port", str(port), *options]
+    view = node.popen(words, user=user, stdout=PIPE, stderr=log)
     try:
         line = b""
         assert view.stdout is not None
@@ -122,9 +133,11 @@ def served(node: Node, user: str | None, port: int) -> Iterator[Address]:
             line += byte
         path = line.decode().split(f":{port}", 1)[1].strip()
         with Tunnel(node.init_pid, port) as tunnel:
-            yield Address(f"http://127.0.0.1:{tunnel.port}", path)
+            scheme = "https" if b"https:" in line else "http"
+            yield ServedView(f"{scheme}://127.0.0.1:{tunnel.port}", path, view, tunnel)
     finally:
-        view.send_signal(15)
+        if view.poll() is None:
+            view.send_signal(15)
         view.wait(60)
         view.close()
 

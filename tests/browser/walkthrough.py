@@ -160,7 +160,7 @@ def test_a_program_on_every_node_at_once(visit: Walk) -> None:
     visit.photograph("run-parallel")
     visit.click("Stop", "dialog")
     for node in (1, 2, 3):
-        visit.shows("dialog h3", f"Node {node}: ended by signal 15")
+        visit.shows("dialog h3", f"Node {node} (node{node}): ended by signal 15")
 
 
 def test_markup_in_a_name_is_shown_as_text(visit: Walk) -> None:
@@ -280,7 +280,7 @@ def test_a_job_that_is_not_protected_shows_why(visit: Walk) -> None:
 
 def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) -> None:
     with served(visit.home, "om", PORT + 1) as address:
-        theirs = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)
+        theirs = Walk(visit.cluster, visit.browser, address, SCREENSHOTS)
         theirs.open(address.path)
         theirs.shows("tr[data-node='2'] button", "node2")
         theirs.click("node2")
@@ -301,7 +301,7 @@ def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) 
 def test_missing_data_is_shown_as_such(visit: Walk) -> None:
     with served(visit.home, None, PORT + 2) as address:
         daemon = int(visit.home.run(["pgrep", "-o", "omdiscd"]).stdout)
-        late = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)
+        late = Walk(visit.cluster, visit.browser, address, SCREENSHOTS)
         visit.home.run(["kill", f"-{signal.SIGSTOP.value}", str(daemon)])
         late.open(address.path)
         late.shows(".empty", "Asking the daemon")

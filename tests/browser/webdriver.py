@@ -140,7 +140,7 @@ def chromium() -> Iterator[Browser]:
                     break
             base = f"http://127.0.0.1:{port}"
             options = {"args": [*ARGUMENTS, f"--user-data-dir={profile}"]}
-            wanted = {"capabilities": {"alwaysMatch": {"browserName": "chrome", "goog:chromeOptions": options}}}
+            wanted = {"capabilities": {"alwaysMatch": {"acceptInsecureCerts": True, "goog:chromeOptions": options}}}
             session = _ask("POST", f"{base}/session", wanted)
             browser = Browser(base, session["sessionId"])
             try:

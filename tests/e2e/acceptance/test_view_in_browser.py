@@ -16,11 +16,12 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.browser, pytest.mar
 
 
 def test_an_administrator_sees_and_steers_the_cluster(run_label: str) -> None:
-    with (
-        walk(f"{run_label}-browser") as visit,
-        jobs(visit.cluster.nodes[2], 1) as [theirs],
-        jobs(visit.home, 1) as [ours],
-    ):
+    with walk(f"{run_label}-browser") as visit:
+        do_daily_tasks(visit)
+
+
+def do_daily_tasks(visit: Walk) -> None:
+    with jobs(visit.cluster.nodes[2], 1) as [theirs], jobs(visit.home, 1) as [ours]:
         see_three_nodes(visit)
         visit.menu("Collector", "Start")
         visit.browser.wait("return document.querySelector('.lamp').dataset.state === 'on'", "the collector's lamp")

@@ -214,8 +214,8 @@ def test_a_link_in_place_of_the_lock_is_not_followed(tmp_path: Path) -> None:
     victim.write_text("precious")
     (tmp_path / "collector").mkdir()
     (tmp_path / "collector/collector.pid").symlink_to(victim)
-    with pytest.raises(OSError, match=r"symbolic link|loop"):
-        CollectorControl(tmp_path / "collector").take_lock()
+    with pytest.raises(OSError, match=r"symbolic link|loop"), CollectorControl(tmp_path / "collector").locked():
+        pytest.fail("the lock was taken")
     assert victim.read_text() == "precious"
 
 

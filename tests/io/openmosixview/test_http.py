@@ -316,11 +316,6 @@ async def test_markup_in_a_name_stays_text(view: ViewBench, sleeper: subprocess.
     assert command_line(sleeper.pid) == row["command"]
 
 
-async def test_exit_ends_the_session(view: ViewBench) -> None:
-    assert (await view.order("/api/exit", {}))[0] == 200
-    assert (await view.client.get("/")).status == 401
-
-
 def told(pid: int, **values: Any) -> dict[str, Any]:
     """A process as reported by the daemon of another node."""
     row = ProcessRow(pid, 77, 1000, "om", 0, 0, False, "", "S", 0, 50.0, 4096, 1.0, "job", f"job {pid}")

@@ -168,6 +168,7 @@ def test_metrics_have_base_units_and_no_pids() -> None:
             },
             ["-j2", "-l", "-z", "-s", "-e", "-R", "--", "x", "worker"],
         ),
+        *(({"command": line}, ["-l", "--", "sh", "-c", line]) for line in ("a && b", 'a "$b"', "A=1 b", "ls *", "cd")),
         ({"command": "x", "decay": "own", "rate": 900, "interval_s": 5}, ["-l", "-d900", "-t5", "--", "x"]),
         (
             {"command": "x", "place": "wide", "checkpoint": "a b", "every": "10m"},
@@ -184,7 +185,7 @@ def test_orders_become_arguments_of_mosrun(order: dict[str, object], words: list
     [
         {},
         {"command": " "},
-        {"command": "echo 'half"},
+        {"command": "a | b", "argv0": "c"},
         {"command": "x\0y"},
         {"command": "x", "place": "moon"},
         {"command": "x", "place": []},
@@ -242,8 +243,6 @@ def test_a_token_opens_one_browser_once_and_not_for_ever() -> None:
     assert sessions.exchange(late) is None
     assert sessions.exchange("") is None
     assert not sessions.is_known("")
-    sessions.forget(cookie)
-    assert not sessions.is_known(cookie)
 
 
 def test_the_oldest_session_goes_when_there_are_too_many() -> None:
