@@ -168,7 +168,7 @@ def main() -> None:
         "--directory", default="/opt", help="for the files; not below /tmp, /var or /home (default: /opt)"
     )
     parser.add_argument("--alone", action="store_true", help="without CRIU, to see how the cost grows with the size")
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/dev/measurements.md")
     options = parser.parse_args()
     if options.rounds < 1 or min(options.sizes) < 4:
         parser.error("--rounds must be at least 1, and --sizes at least 4")

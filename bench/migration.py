@@ -242,7 +242,7 @@ def main() -> int:
     parser.add_argument("--rates", type=_numbers, default="0,1000", help="Mbit/s of the links; 0 for no limit")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/dev/measurements.md")
     options = parser.parse_args()
     if min(*options.sizes, *options.hot, options.rounds, min(options.rates) + 1) < 1:
         parser.error("sizes, hot sizes and rounds must be at least 1, and rates at least 0")

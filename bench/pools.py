@@ -220,7 +220,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, choices=range(1, 100), default=1, metavar="N", help="(1)")
     parser.add_argument("--short", action="store_true", help="a quarter of the tasks")
     parser.add_argument("--python", default=PYTHON, help=f"the interpreter, with joblib and dask ({PYTHON})")
-    parser.add_argument("--write", action="store_true", help="renew these rows in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew these rows in docs/dev/measurements.md")
     rig.add_cluster_options(parser)
     options = parser.parse_args()
     if options.list:

@@ -60,7 +60,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=50, help="default: 50")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     rig.add_cluster_options(parser)
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/dev/measurements.md")
     options = parser.parse_args()
     if min(options.rounds, options.jobs) < 1 or not options.seconds > 0:
         parser.error("--rounds and --jobs must be at least 1, and --seconds above 0")

@@ -91,7 +91,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.slow_link", description=__doc__.splitlines()[0])
     parser.add_argument("works", nargs="*", metavar="WORK", help=f"default: {' '.join(WORKS)}")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--write", action="store_true", help="renew these rows in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew these rows in docs/dev/measurements.md")
     options = parser.parse_args()
     if options.rounds < 1 or not WORKS.keys() >= set(options.works):
         parser.error(f"this needs a round, and work from among {', '.join(WORKS)}")

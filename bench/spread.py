@@ -12,7 +12,7 @@ Scenarios:
 
 The methods compared are round-robin placement at start (the ideal for equal jobs, measured on the same machine), no
 balancing (`mosctl stay`), automatic balancing and, with --ways, round-robin `migrate` commands. Every job's output is
-verified. --write updates the table in docs/benchmarks.md. Needs root.
+verified. --write updates the table in docs/dev/measurements.md. Needs root.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ def main() -> int:
     parser.add_argument("--program", action="append", choices=WORKLOADS, help="of the scenario programs (all)")
     parser.add_argument("--rounds", type=int, default=3, help="of the scenario programs (3)")
     parser.add_argument("--ways", help="some of: " + ", ".join(LABELS))
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/dev/measurements.md")
     options = parser.parse_args()
     if os.geteuid() != 0:
         print("bench/spread.py needs root: it makes namespaces and migrates processes.", file=sys.stderr)

@@ -90,7 +90,7 @@ def main() -> None:
     parser.add_argument("pools", nargs="*", metavar="POOL", help=f"of {', '.join(STEPS)} (default: all)")
     parser.add_argument("--check", type=_cluster, metavar="NODESxCPUS", help="compare with a real run, such as 4x4")
     parser.add_argument("--uncompressed", action="store_true", help="with compress_memory = false")
-    parser.add_argument("--write", action="store_true", help="renew the tables in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew the tables in docs/dev/measurements.md")
     options = parser.parse_args()
     if unknown := set(options.pools) - set(STEPS):
         parser.error(f"there is no pool {min(unknown)}")

@@ -1,4 +1,4 @@
-"""Runs every command of docs/user/from-openmosix.md on a node, and compares its output with the page."""
+"""Runs every command of howto_transcript.md on a node, and compares its output with the transcript."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.console_blocks import MARK, Block, blocks
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ROOT = Path(__file__).resolve().parents[3]
-DOCUMENT = ROOT / "docs/user/from-openmosix.md"
+DOCUMENT = Path(__file__).with_name("howto_transcript.md")
 
 
 @pytest.fixture(scope="module")
