@@ -97,12 +97,11 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
     refuse = "tcp dport 4661-5427 reject with tcp reset"  # the kernel limits the rate of ICMP errors
     rules = f"chain input {{ type filter hook input priority 0; {refuse}; udp dport 1334 drop; }}"
     second.run(["nft", f"table ip firewall {{ {rules}; }}"])
-    rename_user(second, "bob")
+    rename_user(second, "bob")  # which is no failure
     assert json.loads(first.run(["mosctl", "--json", "nproc"], user="om").stdout)["data"]["hosts"] == []
     # Datagrams received just before the firewall went up still count for a moment.
     found = first.wait_for(lambda: "multicast" in (now := failures(first)) and now, "the blocked multicast")
-    assert set(found) == {"users", "multicast", "tcp", "migration"}
-    assert found["users"].startswith("uid 1000 is om here and bob there")
+    assert set(found) == {"devices", "multicast", "tcp", "migration"}
     assert found["multicast"].startswith("UDP 1334 of 239.192.0.1 does not arrive there;")
     assert "cannot be reached there (Connection refused)" in found["tcp"]
 
