@@ -14,7 +14,7 @@ import msgspec
 
 from omdiscd.joining.verb_forms import CutOffProcess, CutOffProcesses
 from omprotocol.errors import MosixError
-from omprotocol.process_rows import ProcessRow
+from omprotocol.process_rows import ProcessRow, user_name
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -58,12 +58,13 @@ async def cut_off_processes(ask: AskNode, remaining: Collection[int], removed: C
 
 def _described(node: int, row: ProcessRow) -> CutOffProcess:
     why = _IS_GUEST if row.guest else row.why_lost if row.repeat_s is None else ""
+    uid = row.home_uid if row.guest else row.uid
     return {
         "pid": row.home_pid if row.guest else row.pid,
         "home": row.guest or node,
         "node": node if row.guest else row.node,
-        "uid": row.uid,
-        "user": row.user,
+        "uid": uid,
+        "user": user_name(uid),
         "command": row.command,
         "is_killed": bool(why),
         "why": why,
