@@ -44,9 +44,13 @@ class ClusterMount:
             self._client = client
             asyncio.get_running_loop().add_reader(client, self._take, client)
             user = JailUser(spec.home, spec.uid, dict(spec.users).get(spec.uid, ""), spec.private_uid)
-            mount = partial(_mount, at_home, client, user, io.FileIO(open_device(), "r+"))
             try:
-                await asyncio.wait_for(in_jail(init_pid, mount), _MOUNT_S)
+                # The mount waits for home's file server, as the rest of the jail does, and has no deadline of its own.
+                await in_jail(init_pid, partial(_mount, at_home, client, user, io.FileIO(open_device(), "r+")))
+            except (FileNotFoundError, NotADirectoryError):  # then the guest has no /mfs at home either
+                return
+            try:
+                await asyncio.wait_for(in_jail(init_pid, partial(show_inner_root, at_home)), _MOUNT_S)
             except TimeoutError:
                 raise TimeoutError(f"the client of /mfs on node {spec.node} does not answer") from None
         elif at_home:
@@ -91,13 +95,9 @@ def _connect(run_dir: Path) -> socket.socket | None:
 def _mount(path: str, client: socket.socket, user: JailUser, device: io.FileIO) -> None:
     """In the jail's mount namespace.  Closes `device`."""
     with device:
-        try:
-            mount_cluster_files(device.fileno(), path)
-        except (FileNotFoundError, NotADirectoryError):  # then the guest has no /mfs at home either
-            return
+        mount_cluster_files(device.fileno(), path)
         root = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:
             socket.send_fds(client, [msgspec.json.encode(user)], [device.fileno(), root])
         finally:
             os.close(root)
-    show_inner_root(path)
