@@ -20,6 +20,7 @@ import msgspec
 
 from migrated.core.compatibility import Profile, encode_profile
 from migrated.daemon.own_profile import read_own_profile
+from migrated.linux.kernel_features import missing_devices
 from omdiscd import __version__
 from omdiscd.accounting.activity import ActivityRecorder
 from omdiscd.accounting.placed_use import PlacedUse
@@ -159,6 +160,7 @@ class Daemon:
         administration.service.find_node = directory.find
         migration.refuse_guests_when(administration.refusal_of_guests)
         migration.refuse_guests_when(joining.refusal_of_guests)
+        migration.refuse_guests_when(lambda: next(iter(missing_devices()), None))
         migration.stay_home_while(lambda: administration.service.settings.stopped or joining.is_under_way)
         form = section(config.balancing, BalancingForm, paths.config_file, "balancing")
         balancing = Balancing(self.node, administration, migration, form)

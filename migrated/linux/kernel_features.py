@@ -176,13 +176,20 @@ def problems_of(release: str, proc: Path, dev: Path, search_path: str = "") -> l
     for name, (what, option) in _BUILD_OPTIONS.items():
         if not os.path.lexists(proc / name):
             found.append(f"the kernel has no {what}; boot one built with {option}")
-    for name, module in _DEVICES.items():
-        if not (dev / name).is_char_device():
-            found.append(f"{dev / name} is missing; run `modprobe {module}`, or pass the device into the container")
+    found += missing_devices(dev)
     yama = proc / "sys/kernel/yama/ptrace_scope"
     if yama.exists() and yama.read_text().strip() == "3":
         found.append("kernel.yama.ptrace_scope is 3, which forbids ptrace even to root; set it to 2 or less and reboot")
     return found
+
+
+def missing_devices(dev: Path = Path("/dev")) -> list[str]:
+    """Those of the `problems` that can also arise while the daemon runs."""
+    return [
+        f"{dev / name} is missing; run `modprobe {module}`, or pass the device into the container"
+        for name, module in _DEVICES.items()
+        if not (dev / name).is_char_device()
+    ]
 
 
 @functools.cache

@@ -25,6 +25,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.portable import is_portable_process
 from omprotocol.reason import as_text
 from omprotocol.recovery_notices import NEEDS_CONSENT, consent_advice, slow_queue_notice
 from omprotocol.timeouts import scaled
@@ -111,12 +112,13 @@ class Explaining:
         return _plain(Explained(pid, [first, *why, *outlook, *text[1:]], remote.terms, reason, figures))
 
     async def _refusals(self, pid: int, node: int | None) -> dict[int, str]:
-        """For each other node that is up, or only for `node`: why it refuses the process's user, or ""."""
+        """For each other node that is up, or only for `node`: why it refuses the process or its user, or ""."""
         if self.refusals_of_user is None or self._facts.is_guest(self._core.processes.root_of(pid)):
             return {}
         refusals = await self.refusals_of_user(max(process_facts.all_owners(pid)))
         asked = (one.node for one in self._node.members() if one.is_up and node in (None, one.node))
-        return {number: "; ".join(refusals.get(number, ())).rstrip(".") for number in asked}
+        obstacle = self._migration.obstacle_to_any if is_portable_process(pid) else self._migration.obstacle_to
+        return {number: (obstacle(number) or "; ".join(refusals.get(number, ()))).rstrip(".") for number in asked}
 
     def _why_it_left(self, pid: int) -> list[str]:
         last = self._core.ring.last_about(pid)
@@ -129,6 +131,8 @@ class Explaining:
         pid, node = _parse_args(args)
         for guest in self._migration.guests():
             if (guest.home, guest.home_pid) == (peer.node, pid):
+                if not self._facts.is_guest(guest.pid):  # the last sample may have taken it for a local process
+                    return _plain(Explained(guest.pid, [], [], "it has only just arrived"))
                 return _plain(self._explain_local(guest.pid, node, (), {}))
         raise MosixError("no-such-process", f"Process {pid} of node {peer.node} is not here.", EXIT_NOT_FOUND)
 
@@ -150,7 +154,7 @@ class Explaining:
         if pid not in self._core.departures:
             obstacles, cure = self._facts.obstacles(self._surveyed_for(pid), now, reasons)
         causes, notes = list(filter(None, (*obstacles, self._why_off()))), list[str]()
-        # The balancer's dry run knows neither of a refused user nor of a failure whose pause is over.
+        # The dry run judges no node for an idle process, and knows neither refused users nor earlier failures.
         refused = [why for why in refusals.values() if why]
         (causes if len(refused) == len(refusals) else notes).extend(refused[:_NODES_NAMED])
         if failure := self._facts.failed_moves.earlier(root, now):

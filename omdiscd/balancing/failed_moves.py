@@ -73,7 +73,7 @@ class FailedMoves:
 
 
 def _told(failure: _Failure, when: str) -> Reason:
-    why = NotMoved.MOVE_FAILED(when=when, error=str(failure.reason))
+    why = NotMoved.MOVE_FAILED(when=when, error=str(failure.reason).rstrip("."))
     return Reason(why, why.code, why.details, advice=listed(_causes(failure.reason)).advice or why.advice)
 
 

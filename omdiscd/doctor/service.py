@@ -254,7 +254,7 @@ class Doctor:
         users = await asyncio.to_thread(_ordinary_users)
         times_s = asked_s, time.time()
         declared = self._node.config.accounts.same_people
-        problems = [problem for problem in kernel_features.problems() if problem.startswith("/dev/")]
+        problems = kernel_features.missing_devices()
         return msgspec.structs.asdict(
             Probed(heard, users, tried, untried, self._has_seeds, times_s, declared, why_unavailable(), problems)
         )

@@ -125,3 +125,4 @@ def test_another_criu_is_refused(nodes: list[Node]) -> None:
     with start_daemon_with(host, "criu=(4, 0, 1)"), job(home) as process:
         meet(home, host)
         assert "node 2 has CRIU 4.0.1, whose images are not compatible" in refusal(home, process, 2)
+        assert "node 2 has CRIU 4.0.1" in home.run(["mosctl", "explain", str(process.pid)]).stdout.splitlines()[0]
