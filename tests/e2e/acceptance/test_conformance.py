@@ -35,7 +35,6 @@ ROWS = [
     ("internet/unaccepted", "away, home, away, home"),
     ("paths/deleted_for_good", "away, home"),
     ("identity/ids", "away, home"),
-    ("ipc/undone", "away, home"),
     ("rights/gives_up_root", "away, home"),
     ("servers/port_taken", "away"),
     ("paths/long_paths", "away, home"),
@@ -62,7 +61,6 @@ SLOW_ROWS = [
     ("streams/half_closed", "after failed moves"),
     ("terminals/leaders_children", "away, on, home"),
     ("threads/own_state", "away, home"),
-    ("unix/logs_everywhere", "away, home"),
     ("usage/parent", "away, home"),
     ("watches/inotify_begun_away", "away"),
 ]

@@ -112,7 +112,7 @@ def test_the_cache_of_sssd_cannot_be_mapped_away(lab: PlacedLab, how: str) -> No
 
 
 def test_a_placed_job_that_has_looked_up_a_name_survives_its_host(lab: PlacedLab) -> None:
-    with placed(lab, f"id -nu 4242; {SLEEP}") as job:
+    with placed(lab, f"name=$(id -nu 4242); {SLEEP}; echo $name") as job:
         end_standing_jail(lab)
         job.until_recovered()
         assert job.finish() == (0, b"ada\n")

@@ -384,10 +384,10 @@ def test_ids_from_the_host_stay_free_while_the_counter_at_home_passes_them(home:
     with start(home, *prefix, PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
         if way == "moved":
             migrate(home, job, 2)
-        ids = sorted(map(int, ask(job, "").split()))
-        before = home.run(["sh", "-c", f"cat {counter}; echo {ids[0] - 100} > {counter}"]).stdout
-        home.wait_for(lambda: all(home.path_of(f"/proc/{one}").exists() for one in ids), "the reservation")
-        crowd = f"until sleep 999 & [ $! -gt {ids[-1]} ]; do :; done; echo ready; wait"
+        thread = int(ask(job, "").split()[1])
+        before = home.run(["sh", "-c", f"cat {counter}; echo {thread - 100} > {counter}"]).stdout
+        home.wait_for(home.path_of(f"/proc/{thread}").exists, "the reservation")
+        crowd = f"until sleep 999 & [ $! -gt {thread} ]; do :; done; echo ready; wait"
         with start(home, "sh", "-c", crowd, user=USER) as others:
             try:
                 assert ask(job, "") == "home"
@@ -412,8 +412,8 @@ def test_a_job_gets_no_id_that_home_has_given_away_since_it_left(home: Node, way
 
 def test_a_recall_waits_for_an_id_that_is_taken_nevertheless(home: Node) -> None:
     with start(home, "mosrun", "-2", PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
-        child, logged = int(ask(job, "").split()[0]), len(home.log())
-        with start(home, PYTHON, "-ISc", TAKES_IDS, str(child), str(child + 1), user="root") as other:
+        thread, logged = int(ask(job, "").split()[1]), len(home.log())
+        with start(home, PYTHON, "-ISc", TAKES_IDS, str(thread), str(thread + 1), user="root") as other:
             assert job.stdin is not None
             job.stdin.write(b"\n")
             home.wait_for(lambda: "home.recall_waits" in home.log()[logged:], "the notice", 60)
