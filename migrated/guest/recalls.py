@@ -181,8 +181,11 @@ class GuestRecalls:
             is_guest = status is not None and int(status["Tgid"]) in self._tree_pids()
             tracer = is_guest and status and foreign_tracer(tid, int(status["TracerPid"]))
             is_criu = not is_guest or (tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids())
-            if is_criu and isinstance(end, PathQuestion) and end.answer_here(tid):
-                return
+            if is_criu and isinstance(end, PathQuestion):
+                # A dump shares the guest's mounts but not its user namespace, and translates uids by the guest's map.
+                described = min(self._tree_pids(), default=tid) if path == "/proc/self/uid_map" else tid
+                if end.answer_here(described):
+                    return
             wanted = recall_request(tid, cause, action) if is_guest else None
         except ProcessGone:
             wanted = None

@@ -1,4 +1,4 @@
-"""Shows a guest the mounts, cgroups and network of its home in /proc/PID, in place of the jail's.
+"""Shows a guest the mounts, cgroups, network and uid map of its home in /proc/PID, in place of the jail's.
 
 /proc has these entries once for each process and thread.  So stand-ins are mounted on them for each process that
 arrives or starts a program, and for the others when an examined lookup reaches them.  The kernel removes these mounts

@@ -38,7 +38,7 @@ _TABLE: Final = {
         "pagetypeinfo slabinfo vmallocinfo kpagecount kpageflags kpagecgroup interrupts irq softirqs timer_list "
         "kallsyms execdomains version version_signature cmdline config.gz filesystems cgroups crypto "
         "sys/vm sys/kernel/ostype sys/kernel/osrelease sys/kernel/version",
-        _READ_AT_HOME: "sys self/mounts self/mountinfo self/cgroup self/net/if_inet6 self/net/ipv6_route "
+        _READ_AT_HOME: "sys self/mounts self/mountinfo self/cgroup self/uid_map self/net/if_inet6 self/net/ipv6_route "
         "self/net/route self/net/dev self/net/snmp self/net/snmp6 self/net/netstat self/net/sockstat "
         "self/net/sockstat6 diskstats partitions",
     },
@@ -59,8 +59,6 @@ _SERVED_PREFIXES: Final = tuple(f"{top}/{path}/" for top, paths in SERVED.items(
 _FETCHED: Final = tuple(f"{top}/{path}/" for top in _TABLE for path in _TABLE[top].get(_READ_AT_HOME, "").split())
 PROCESS_FILES: Final = tuple(dict.fromkeys(path.split("/")[3] for path in _FETCHED if path.startswith("/proc/self/")))
 """The entries of /proc/PID that would describe the jail.  They are covered by the stand-ins for those of /proc/self."""
-UID_MAP: Final = "uid_map"
-"""The entry of /proc/PID that shows a private uid.  It cannot be covered, because CRIU needs it for a dump."""
 ANCESTORS: Final = ("/proc/parent", "/proc/leader")
 """The stand-ins that cover the directories of a guest's parent and session leader, which in a jail are placeholders."""
 OWN_TERMINAL: Final = "/dev/tty"
@@ -100,7 +98,7 @@ def with_ancestor(path: str, spec: JailSpec) -> str:
 def needs_home(path: str) -> bool:
     """Whether a host lacks this absolute path, which has no symbolic links, or has another file there."""
     if found := _OF_A_PROCESS.match(path):
-        return f"{path}/".startswith(("/net/", f"/{UID_MAP}/"), found.end())
+        return f"{path}/".startswith("/net/", found.end())
     return path == "/dev/pts" or (f"{path}/".startswith(_TOPS) and not f"{path}/".startswith(_SERVED_PREFIXES))
 
 

@@ -30,7 +30,7 @@ from migrated.core.syscall_rules import OWN_CODE, QUESTION_FLAGS
 from migrated.core.syscall_table import LOOKUPS, TABLE
 from migrated.jail.path_walk import AT_FDCWD, Unresolved, open_descriptor, open_path, user_of
 from migrated.jail.process_files import cover_process_files
-from migrated.jail.served_paths import PROCESS_FILES, UID_MAP
+from migrated.jail.served_paths import PROCESS_FILES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import acting_as
 from migrated.linux.procfs import read_path_argument
@@ -166,7 +166,7 @@ def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack
     steps: list[str] = []
 
     def note(directory: int, name: bytes) -> None:
-        is_notable = name.isdigit() or os.fsdecode(name) in (*PROCESS_FILES, UID_MAP)
+        is_notable = name.isdigit() or os.fsdecode(name) in PROCESS_FILES
         steps.append(f"{os.readlink(_link(directory))}/{name.decode()}" if is_notable else "")
 
     proc_device = stat_cached(f"/proc/{lookup.tid}/root/proc").st_dev
@@ -178,8 +178,6 @@ def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack
         if steps and _NUMBERED.fullmatch(steps[-1]):
             return HomeNeed(f"use {steps[-1]}", steps[-1])
     for step in steps:
-        if step.startswith("/proc/") and step.endswith(f"/{UID_MAP}"):
-            return HomeNeed(f"use {step}")
         if found := _PROCESS_FILE.fullmatch(step):
             cover_process_files(lookup.tid, found[1])
     return None if fd is None else _need_of_file(lookup, fd, served)

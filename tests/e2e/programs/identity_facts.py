@@ -98,7 +98,7 @@ def of_connection():
 FACTS = {
     "ids": lambda: (os.getresuid(), os.getresgid(), os.getgroups(), libc.setfsuid(-1)),
     "status": of_status,
-    "maps": lambda: [text_of(f"/proc/self/{name}") for name in ("gid_map", "projid_map", "setgroups")],
+    "maps": lambda: [text_of(f"/proc/self/{name}") for name in ("uid_map", "gid_map", "projid_map", "setgroups")],
     "own directory in /proc": lambda: (owner("/proc/self/fd"), by_raw_calls(b"/proc/self/status")),
     "old files": lambda: (owner("."), owner("/etc/passwd"), by_raw_calls(b"."), os.access("/etc/shadow", os.R_OK)),
     "new files": of_new_files,

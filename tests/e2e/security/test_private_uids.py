@@ -114,14 +114,27 @@ def test_the_host_s_account_of_the_same_uid_cannot_touch_it(lab: PlacedLab, pref
         assert sent.returncode != 0
 
 
+@pytest.mark.parametrize("prefix", [(), PLACED], ids=["moved", "placed"])
+def test_it_and_its_child_read_home_s_uid_map_and_stay(lab: PlacedLab, prefix: tuple[str, ...]) -> None:
+    """Workers below `mosrun --wide` read it.  The dump needs the real one, or they return with a wrong uid."""
+    reads = "[file.read().split() for file in (open('/proc/self/uid_map'), os.popen('cat /proc/self/uid_map'))]"
+    expected = str([lab.home.run(["cat", "/proc/self/uid_map"], user="om").stdout.split()] * 2)
+    with start(lab.home, *prefix, PYTHON, "-c", EVALUATES, user="om") as job:
+        if not prefix:
+            migrate(lab.home, job, 2)
+        assert ask(job, reads) == expected
+        assert uid_on(lab.host, job) in PRIVATE_UIDS
+        migrate(lab.home, job, "home")
+        assert ask(job, "os.getresuid()") == "(1000, 1000, 1000)"
+
+
 @pytest.mark.parametrize(
     ("user", "call", "action"),
     [
         ("root", "os.setuid(1000), os.getuid()", "become another user"),
         ("om", "ctypes.CDLL(None).timerfd_create(9, 0), 1000", "use a clock that wakes its machine"),
-        ("om", "0, int(open('/proc/self/uid_map').read().split()[2]) - 4294966295", "use /proc/"),
     ],
-    ids=["root", "alarm", "map"],
+    ids=["root", "alarm"],
 )
 @pytest.mark.parametrize("prefix", [(), PLACED], ids=["moved", "placed"])
 def test_it_comes_home_for_what_a_jail_cannot_give(
