@@ -111,7 +111,6 @@ class RunningDump:
             renumber_write_ends(self.request.images_dir, self.request.parted_pipes)
             forget_peers(self.request.images_dir, _external_inodes(self.request.external))
             forget_sizes(self.request.images_dir)
-            use_hard_links(self.request.images_dir)
             randomize_ghost_ids(self.request.images_dir)
             name_ghost_directories(self.request.images_dir)
             forget_finished_calls(self.request.images_dir, self.request.pid)
@@ -179,11 +178,14 @@ def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, objec
         with _criu_access(request):
             result = _run_worker(request, place, images_fd)
         add_empty_packets(request.images_dir, empty)
+        use_hard_links(request.images_dir)  # not in `collect`: only the host's root may follow /proc/PID/map_files
         return {"ret": result}
     except CriuError as error:
         return {"ret": error.ret, "errno": error.errno, "function": error.function}
     except OSError as error:
         return {"ret": -1, "errno": error.errno or 0, "function": "dump", "message": str(error)}
+    except ValueError as error:
+        return {"ret": -1, "errno": 0, "function": "dump", "message": str(error)}
 
 
 def _process_tree(pid: int) -> list[int]:
