@@ -19,11 +19,11 @@ disk = tmp_on_disk("overlay")
 
 
 EXECUTES = """
-import functools, sqlite3, sys
+import functools, os, sqlite3, sys
 connect = functools.cache(lambda name: sqlite3.connect(f"/tmp/{name}.db", 100, isolation_level=None))
 print("ready", flush=True)
 for name, statement in (line.split(None, 1) for line in sys.stdin):
-    print(connect(name).execute(statement).fetchall(), flush=True)
+    print(connect(name).execute(statement).fetchall(), "on", os.readlink("/mfs/here"), flush=True)
 """
 
 
@@ -32,15 +32,15 @@ def test_a_job_comes_home_before_it_competes_for_a_database(home: Node) -> None:
         rival, writer, reader = (stack.enter_context(start(home, PYTHON, "-c", EXECUTES)) for _ in range(3))
         migrate(home, writer, 2)
         migrate(home, reader, 2)
-        assert (ask(writer, "alone CREATE TABLE t (n)"), where(home, writer.pid)) == ("[]", 2)
-        assert ask(rival, "common CREATE TABLE t (n)") == "[]"
-        assert (ask(reader, "common SELECT * FROM t"), where(home, reader.pid)) == ("[]", 2)
-        assert (ask(writer, "common INSERT INTO t VALUES (1)"), where(home, writer.pid)) == ("[]", 0)
+        assert ask(writer, "alone CREATE TABLE t (n)") == "[] on 2"
+        assert ask(rival, "common CREATE TABLE t (n)") == "[] on 1"
+        assert ask(reader, "common SELECT * FROM t") == "[] on 2"
+        assert ask(writer, "common INSERT INTO t VALUES (1)") == "[] on 1"
         ask(rival, "common BEGIN EXCLUSIVE")
         reader.stdin.write(b"common SELECT * FROM t\n")
         home.wait_for(lambda: where(home, reader.pid) == 0, "the reader's recall")
         ask(rival, "common COMMIT")
-        assert read_line(reader) == "[(1,)]"
+        assert read_line(reader) == "[(1,)] on 1"
 
 
 def is_free(home: Node, path: str, how: str) -> bool:
