@@ -68,11 +68,16 @@ class Branch:
 
         `requester` is needed unless the request is root's or the kernel's own.
         """
-        if requester is not None and requester != self._requester:
-            self._requester = requester
-            self._waiting.append(introduction(requester))
+        if requester is not None:
+            self.introduce(requester)
         self._waiting.append(message)
         return self._step()
+
+    def introduce(self, requester: Requester) -> None:
+        """Name this user to the server before the next request."""
+        if requester != self._requester:
+            self._requester = requester
+            self._waiting.append(introduction(requester))
 
     def answers(self, message: bytes) -> bool:
         """Answer a GETXATTR request locally if possible.  Returns whether it was answered."""

@@ -213,6 +213,9 @@ class Router:
             assert self._tasks is not None
             branch = Branch(next(self._serial), node, self._device, self._notifications.tell)
             branch.forward(self._init)  # tell the server this kernel's capabilities; no process waits for the reply
+            if self._jail is not None:  # CRIU opens the user's files as root, and the kernel keeps the owner it is told
+                user = self._jail.user
+                branch.introduce(Requester(user.uid, user.home, user.name))
             self._branches[branch.number] = self._of_node[node] = branch
             task = self._tasks.create_task(
                 branch.run(self._addresses[node], self._port, self.context), name=f"node {node}"

@@ -175,7 +175,7 @@ class ServedConnection:
             return
         if opcode == Opcode.REQUESTER:
             if session.impersonator is not None:
-                session.impersonator.requester = introduced(header, body)
+                session.impersonator.introduce(introduced(header, body))
             return
         if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
             ops_names.forget(session, header, body)

@@ -85,6 +85,12 @@ class Impersonator:
         self._strangers: dict[int, int] = {}
         os.setgroups([])
 
+    def introduce(self, requester: Requester) -> None:
+        """Take the following requests of that uid for this user's.  From now on its files show it as their owner."""
+        self.requester = requester
+        if not self._rule.has_account(requester):
+            self._note_stranger(requester)
+
     def shown_owner(self, uid: int) -> int:
         """A stranger's files show its own uid, or its kernel would deny it the rights of their owner."""
         return self._strangers.get(uid, uid)
@@ -103,13 +109,18 @@ class Impersonator:
             own_gid, groups = self._groups(uid)
             is_set = self._set(uid, gid if gid in groups or uid == 0 else own_gid, groups)
         else:
-            if len(self._strangers) >= MAX_REMEMBERED:
-                self._strangers.clear()
-            self._strangers[number := stranger_id(requester.home or self._rule.client, uid)] = uid
+            number = self._note_stranger(requester)
             is_set = self._set(number, number, []) or self._set(NOBODY, NOBODY, [])
         if not is_set:
             raise OSError(errno.EACCES, "this node's user namespace lacks the ids")
         self._now, self._until_s = (requester, gid), time.monotonic() + _COMPARED_S
+
+    def _note_stranger(self, requester: Requester) -> int:
+        """Returns its id."""
+        if len(self._strangers) >= MAX_REMEMBERED:
+            self._strangers.clear()
+        self._strangers[number := stranger_id(requester.home or self._rule.client, requester.uid)] = requester.uid
+        return number
 
     def _set(self, uid: int, gid: int, groups: list[int]) -> bool:
         os.setgroups(groups)
