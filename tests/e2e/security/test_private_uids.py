@@ -116,7 +116,7 @@ def test_the_host_s_account_of_the_same_uid_cannot_touch_it(lab: PlacedLab, pref
 
 @pytest.mark.parametrize("prefix", [(), PLACED], ids=["moved", "placed"])
 def test_it_and_its_child_read_home_s_uid_map_and_stay(lab: PlacedLab, prefix: tuple[str, ...]) -> None:
-    """Workers below `mosrun --wide` read it.  The dump needs the real one, or they return with a wrong uid."""
+    """Workers below `mosrun --wide` read it."""
     reads = "[file.read().split() for file in (open('/proc/self/uid_map'), os.popen('cat /proc/self/uid_map'))]"
     expected = str([lab.home.run(["cat", "/proc/self/uid_map"], user="om").stdout.split()] * 2)
     with start(lab.home, *prefix, PYTHON, "-c", EVALUATES, user="om") as job:
@@ -126,6 +126,14 @@ def test_it_and_its_child_read_home_s_uid_map_and_stay(lab: PlacedLab, prefix: t
         assert uid_on(lab.host, job) in PRIVATE_UIDS
         migrate(lab.home, job, "home")
         assert ask(job, "os.getresuid()") == "(1000, 1000, 1000)"
+
+
+def test_a_dump_translates_owners_by_the_real_uid_map(home: Node) -> None:
+    with start(home, PYTHON, "-c", EVALUATES, user="om") as job:
+        migrate(home, job, 2)
+        ask(job, "open('/proc/self/uid_map').read()[:0], (fd := os.memfd_create('made away'))")
+        migrate(home, job, 3)
+        assert ask(job, "os.fstat(fd).st_uid, os.getuid()") == "(1000, 1000)"
 
 
 @pytest.mark.parametrize(
