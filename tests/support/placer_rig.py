@@ -10,6 +10,7 @@ import contextlib
 import fcntl
 import json
 import os
+import secrets
 import shutil
 import signal
 import socket
@@ -27,8 +28,8 @@ import msgspec
 from migrated.catch.messages import Caught, FromPlacer, placer_socket
 from migrated.catch.packets import PacketChannel
 from migrated.core.recovery.terms import RecoveryTerms
+from migrated.daemon.guest_uids import PRIVATE_UIDS
 from migrated.linux import guest_cgroup
-from migrated.linux.credentials import account_name
 from migrated.probe.status import children_or_empty, state_of
 from migrated.wire.placed_records import GATE, STANDING, placer_directory
 from migrated.wire.request_socket import send_request
@@ -203,7 +204,7 @@ class PlacerRig:
         spec = StandingSpec(
             **{name: offer[name] for name in ("migration_id", "token", "protocol", "silence_s")},
             owner=OWNER,
-            account=account_name(OWNER.uid),
+            private_uid=secrets.choice(PRIVATE_UIDS),
             home=HOME,
             home_address=ADDRESS,
             home_port=self._home_port.port,

@@ -24,8 +24,9 @@ import pytest
 from migrated.catch.description import ProgramStart
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.reasons.placing import NotPlaced
+from migrated.daemon.guest_uids import PRIVATE_UIDS
 from migrated.linux.clock import uptimes_ns
-from migrated.linux.credentials import Credentials, account_name
+from migrated.linux.credentials import Credentials
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.registry import table  # noqa: F401 - defines the messages of all kinds
@@ -142,7 +143,7 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
     spec = StandingSpec(
         **msgspec.structs.asdict(hello),
         owner=OWNER,
-        account=account_name(OWNER.uid),
+        private_uid=secrets.choice(PRIVATE_UIDS),
         silence_s=LIMIT_S,
         home=1,
         home_address=ADDRESS,

@@ -1,7 +1,6 @@
 """An unprivileged process gets chosen ids for its children and threads, while other processes fork all the time."""
 
 import contextlib
-import itertools
 import os
 import signal
 import subprocess
@@ -64,27 +63,13 @@ def test_every_thread_gets_its_id_and_no_priority_changes(parent: Tracee, ids: r
         match_threads(parent.tid, threads, {parent.tid}, Tracee.prepare)
 
 
-@pytest.mark.parametrize(
-    ("is_allowed", "is_optional", "forks", "is_paused"),
-    [(True, False, 0, True), (True, True, 1, True), (True, True, 0, False), (False, False, 1, False)],
-    ids=["recall", "others-fork", "quiet", "turned-off"],
-)
-def test_the_machine_is_paused_only_if_the_rule_says_so(
-    parent: Tracee,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    is_allowed: bool,
-    is_optional: bool,
-    forks: int,
-    is_paused: bool,
-) -> None:
-    counter = itertools.count(step=forks)  # other tests fork on this machine
-    monkeypatch.setattr(id_counter, "read_counter", lambda: (next(counter), 0))
-    rule = id_counter.PauseRule(is_allowed, is_optional)
+@pytest.mark.parametrize("is_allowed", [True, False], ids=["allowed", "turned-off"])
+def test_the_machine_is_paused_only_if_the_rule_says_so(parent: Tracee, tmp_path: Path, is_allowed: bool) -> None:
+    rule = id_counter.PauseRule(is_allowed)
     with contextlib.closing(IdClaim(tmp_path)) as claim, rule.applied(parent.tid):
         attempt = next(id_counter.attempts(claim.begin(64)[0], parent.tid))
         parent.discard_child(parent.clone(CLONE_PTRACE | signal.SIGCHLD, attempt))
-    assert rule.pauses == is_paused
+    assert rule.pauses == is_allowed
     assert scheduling(parent.tid) == (os.SCHED_OTHER, -3)
 
 
