@@ -13,14 +13,17 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
+import msgspec
 import pytest
 
 from migrated.core.compatibility import PROTOCOL
 from migrated.criu.page_server import start_page_server
+from migrated.guest import restore
 from migrated.guest.dump import PageRoute, SaveSink
 from migrated.guest.restore import CriuBodyMaker
 from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
+from migrated.guest.spec import jail_spec
 from migrated.guest.state import GuestState
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.clock import uptimes_ns
@@ -105,6 +108,12 @@ class Home:
         return (await self.expect(BodyEnded)).status
 
 
+@pytest.fixture(autouse=True)
+def own_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The jail has this machine's files, so the test needs no file server."""
+    monkeypatch.setattr(restore, "jail_spec", lambda *given: msgspec.structs.replace(jail_spec(*given), root="bind"))
+
+
 @pytest.fixture
 def work() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
@@ -127,16 +136,14 @@ async def at_barrier(program: Guest, images: Path, keys: Mapping[int, str]) -> A
     name, run_dir = secrets.token_hex(8), images.parent
     shutil.copytree(images, run_dir / name / "images")
     spec = GuestSpec(
-        name, "", 1, 1, "", "bind", 1, (0, 0), 0, program.pid, "python", str(run_dir), "", IDENTITY, protocol=PROTOCOL
+        name, "", 1, 2, "", 1, (0, 0), 0, program.pid, "python", str(run_dir), "", IDENTITY, protocol=PROTOCOL
     )
     ours, theirs = (Link(end, Hello(name, "", PROTOCOL)) for end in await connected_pair(IDENTITY, 1))
     guest = GuestState(spec, theirs, run_dir / name, GuestRoot(None, None))
     ids = program.spec(run_dir, images)
     relays = [RelaySpec(number, key, "pipe", number == INPUT, number == OUTPUT) for number, key in keys.items()]
-    prepare = Prepare(
-        {"pid": ids.pid, "ppid": ids.ppid, "pgid": ids.pgid, "sid": ids.sid, "clocks_ns": uptimes_ns()},
-        relays,
-    )
+    relatives = {"pid": ids.pid, "ppid": ids.ppid, "pgid": ids.pgid, "sid": ids.sid}
+    prepare = Prepare({**relatives, "clocks_ns": uptimes_ns(), "mfs_at_home": ""}, relays)
     with socket.socket() as pages:
         home = Home(ours, GuestShim(guest, CriuBodyMaker(guest, Memory()), pages))
         serving = asyncio.create_task(home.shim.run())
