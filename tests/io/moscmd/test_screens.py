@@ -21,6 +21,7 @@ import pytest
 from moscmd import mosmon, mps, mtop, process_places
 from omdiscd.admin.interfaces import ProcessAway, Usage
 from omprotocol.paths import Paths
+from omprotocol.proc_stat import ProcStat
 from tests.support.command_bench import WAIT_S, CommandBench, command_bench
 from tests.support.paths import CHECKOUT
 
@@ -32,6 +33,16 @@ async def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         yield made
 
 
+def used_at_home_s() -> float:
+    """The CPU time of this process, which the lists add to its time on the host."""
+    return ProcStat.read(os.getpid()).cpu_ticks / os.sysconf("SC_CLK_TCK")
+
+
+def seconds(shown: str) -> float:
+    minutes, rest = shown.split(":")
+    return 60 * int(minutes) + float(rest)
+
+
 @pytest.mark.needs("ps")
 async def test_mps_shows_where_processes_are(bench: CommandBench) -> None:
     bench.migration.away_list = [ProcessAway(os.getpid(), 3, 2)]
@@ -39,10 +50,11 @@ async def test_mps_shows_where_processes_are(bench: CommandBench) -> None:
     assert said.out.splitlines()[0].split()[:3] == ["PID", "TTY", "N#"]
     assert said.out.splitlines()[1].split()[2] == "3"
     bench.migration.uses = {os.getpid(): Usage(cpu_s=3723.0, rss_bytes=64 << 20)}
+    before_s = used_at_home_s()
     said = await bench.say(mps.main, "u", "-p", str(os.getpid()))
     titles, fields = (line.split() for line in said.out.splitlines())
     assert fields[titles.index("RSS")] == "65536"
-    assert fields[titles.index("TIME")] == "62:03"
+    assert int(before_s) <= seconds(fields[titles.index("TIME")]) - 3723 <= used_at_home_s()
     bench.migration.reasons = {os.getpid(): ["clone_vm", "mem_lock"]}
     said = await bench.say(mps.main, "--ominfo", "-p", str(os.getpid()))
     assert said.out.splitlines()[0].split() == ["USER", "COMMAND", "PID", "NODE", "NMIGS", "LOCK", "CANTMOVE"]
@@ -114,11 +126,12 @@ async def test_mps_says_that_the_daemon_is_silent(
 async def test_mtop_once(bench: CommandBench) -> None:
     bench.migration.away_list = [ProcessAway(os.getpid(), 3, 2)]
     bench.migration.uses = {os.getpid(): Usage(cpu_s=7200.0, rss_bytes=64 << 20)}
+    before_s = used_at_home_s()
     said = await bench.say(mtop.main, "--once", "-o", "node")
     rows = said.out.splitlines()
     assert rows[6].split()[:3:2] == [str(os.getpid()), "3"]
     assert "64m" in rows[6]
-    assert "120:00.00" in rows[6]
+    assert before_s <= round(seconds(rows[6].split()[-2]) - 7200, 2) <= used_at_home_s()
     said = await bench.say(mtop.main, "--json")
     assert {"pid", "node", "cpu_percent"} <= set(json.loads(said.out)["data"][0])
     assert (await bench.say(mtop.main, "-d", "0")).status == 2
