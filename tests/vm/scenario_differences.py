@@ -18,7 +18,7 @@ def test_the_program_of_the_host_gets_no_core_dump(pair: Pair) -> None:
         job.migrate(host.number)
         job.signal("ABRT")
         assert job.wait() == 128 + 6
-        assert home.run(f"mosrun -{host.number} sh -c 'kill -ABRT $$'").status == 128 + 6
+        assert home.run(f"mosrun -{host.number} sh -c 'kill -ABRT $$'; exit $?").status == 128 + 6
         assert host.run(f"test -e {CAUGHT}").status == 1
         host.run("sh -c 'kill -ABRT $$'")
         wait_for("the core of its own process", lambda: host.run(f"test -s {CAUGHT}").status == 0)
@@ -30,13 +30,13 @@ def test_the_program_of_the_host_gets_no_core_dump(pair: Pair) -> None:
 @on("12+12")
 def test_a_guest_is_not_swapped(pair: Pair) -> None:
     home, host = pair
-    host.root("umask 77; dd if=/dev/zero of=/swap bs=1M count=128; mkswap /swap; swapon /swap")
+    host.root("umask 77; dd if=/dev/zero of=/swap bs=1M count=512; mkswap /swap; swapon /swap")
     try:
         job, own = home.start(f"{WORKER} idle"), host.start(f"nomig {WORKER} idle")
         job.goes_on()
         own.goes_on()
         job.migrate(host.number)
-        host.run("echo 200M >/sys/fs/cgroup/memory.reclaim", user="root")  # it fails if it reclaims less
+        host.run("echo 8G >/sys/fs/cgroup/memory.reclaim", user="root")  # all that it can, and then it fails
         assert host.root(f"grep VmSwap /proc/{own.pid}/status").split()[1] != "0"
         assert host.root("cat /sys/fs/cgroup/openmosix.slice/memory.swap.current").strip() == "0"
         job.goes_on()

@@ -62,6 +62,8 @@ def body_on(host: Machine) -> int:
 @pytest.mark.parametrize("way", ["moved", "placed"])
 def test_a_guest_is_closed_to_its_uid_and_sees_itself_as_at_home(machines: tuple[Machine, Machine], way: str) -> None:
     home, host = machines
+    if way == "placed":
+        home.configure(balancing={"place_at_exec": "all"})  # identity_facts.py forks
     job = moved(home, host) if way == "moved" else placed(home, host)
     body = body_on(host)
     assert int(host.root(f"stat -c %u /proc/{body}")) in PRIVATE_UIDS
