@@ -37,6 +37,7 @@ from migrated.resources.identity.identities import describe_home
 from migrated.resources.tty.messages import RelayedTerminal
 from migrated.wire.job_link import JobLink, JobLinks
 from migrated.wire.link import Link, LinkLost, connect
+from migrated.wire.link_messages import Goodbye
 from migrated.wire.messages import (
     AtBarrier,
     BodyEnded,
@@ -181,7 +182,8 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
             yield one
             serving.cancel()
         finally:
-            link.close()
+            link.post(Goodbye())  # or the shim would wait for a new connection
+            await link.finish(LIMIT_S)
             assert await shim.wait() == 0
             os.kill(server, signal.SIGKILL)
             os.waitpid(server, 0)
