@@ -15,6 +15,7 @@ import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -345,7 +346,10 @@ def inline_eintr(trial):
     interrupted = "(tick_soon(), call(b'/', ctypes.create_string_buffer(144), 4), signal.setitimer(0, 0))[1]"
     with trial.without(trial.host, "om-guest", f"{interrupted} != -errno.EINTR"):
         trial.let_go()
-        trial.until_done()
+        if trial.is_away:  # its mkdir(2), call 83, waits until the shim has passed on its output
+            calls = partial(trial.host.path_of("/proc").glob, "[0-9]*/syscall")
+            trial.host.wait_for(lambda: any(one.read_text().startswith("83 ") for one in calls()), "its mkdir")
+    trial.until_done()
     return read_line(trial.parent)
 
 
