@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 import msgspec
 
 from bench.rig import as_user
+from migrated.daemon.guest_uids import PRIVATE_UIDS
 from omlab.node import Node
 from omlab.node_root import ORDINARY_UID
 
@@ -61,7 +62,7 @@ def start_accounting(node: Node) -> None:
 def timed(nodes: Sequence[Node], command: str, programs: Collection[str] | None = None) -> Timed:
     """Run a shell command on the first of the nodes.
 
-    `programs` names the processes that do its work.  By default, all processes of the ordinary user count.
+    `programs` names the processes that do its work.  By default, those of the ordinary user and all guests count.
     """
     offsets = [node.path_of(_FILE).stat().st_size for node in nodes]
     idle = _users_processes(nodes[0])
@@ -90,7 +91,7 @@ def ended_programs(node: Node) -> list[str]:
 def cpu_s_of(records: bytes, programs: Collection[str] | None) -> float:
     """The CPU time of these programs in an accounting file.  Raises ValueError if it has another format."""
     if programs is None:
-        return sum(cpu_s for _, uid, cpu_s in _parsed(records) if uid == ORDINARY_UID)
+        return sum(cpu_s for _, uid, cpu_s in _parsed(records) if uid == ORDINARY_UID or uid in PRIVATE_UIDS)
     return sum(cpu_s for command, _, cpu_s in _parsed(records) if command in programs)
 
 
