@@ -43,7 +43,9 @@ async def cut_off_processes(ask: AskNode, remaining: Collection[int], removed: C
             async with slots, asyncio.timeout_at(deadline):
                 for wanted in filters:
                     page = msgspec.convert(await ask({"node": node, "verb": "process.table", "args": wanted}), _Page)
-                    found.extend(_described(node, row) for row in page.rows if (row.guest or row.node) in removed)
+                    for row in page.rows:
+                        if (row.guest or row.node) in removed:
+                            found.append(await _described(node, row))
                     is_complete &= len(page.rows) >= page.total
         except (MosixError, TimeoutError, msgspec.ValidationError) as error:
             log.warning("cluster.jobs_not_listed", extra={"node": node, "why": str(error) or "no answer"})
@@ -56,7 +58,7 @@ async def cut_off_processes(ask: AskNode, remaining: Collection[int], removed: C
     return {"processes": sorted(found, key=lambda one: (one["home"], one["pid"])), "unlisted": sorted(unlisted)}
 
 
-def _described(node: int, row: ProcessRow) -> CutOffProcess:
+async def _described(node: int, row: ProcessRow) -> CutOffProcess:
     why = _IS_GUEST if row.guest else row.why_lost if row.repeat_s is None else ""
     uid = row.home_uid if row.guest else row.uid
     return {
@@ -64,7 +66,7 @@ def _described(node: int, row: ProcessRow) -> CutOffProcess:
         "home": row.guest or node,
         "node": node if row.guest else row.node,
         "uid": uid,
-        "user": user_name(uid),
+        "user": await asyncio.to_thread(user_name, uid) if row.guest else row.user,
         "command": row.command,
         "is_killed": bool(why),
         "why": why,
