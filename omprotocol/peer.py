@@ -35,6 +35,10 @@ OTHER_NODE, OTHER_KEY = Reason("is another node", "other-node"), Reason("has ano
 _HOSTNAME_MISMATCH = 62  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH
 
 
+async def no_progress(_report: object) -> None:
+    """Take the progress reports of work that nobody follows."""
+
+
 async def call(
     address: str,
     port: int,

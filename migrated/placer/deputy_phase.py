@@ -31,8 +31,9 @@ from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import REMOTE_CHILDREN, Signal
-from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
+from migrated.wire.requests import MoveReport, RejoinRequest, ReportProgress
 from omprotocol.errors import MosixError
+from omprotocol.peer import no_progress
 from omprotocol.reason import NO_REASON, Reason
 
 _log = logging.getLogger(__name__)
@@ -49,7 +50,7 @@ class DeputyPhase:
         self._over = asyncio.Event()
         self.is_recovering_from_loss = False
         self._moves = HomeMoves(home, tasks, self._over, self._recover_for_keeper)
-        self._recalls = HomeRecalls(home, self._moving, partial(self.bring_home, _no_progress))
+        self._recalls = HomeRecalls(home, self._moving, partial(self.bring_home, no_progress))
 
     async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:
         """Make the deputy.  Blocks for a millisecond or two.  Raises MosixError, OSError."""
@@ -128,7 +129,7 @@ class DeputyPhase:
         async with self._one_move():
             try:
                 if self._can_recover and self._is_host_lost:
-                    await self._recover_now(_no_progress)
+                    await self._recover_now(no_progress)
             except MosixError as error:
                 _log.info("placer.not_recovered", extra={"pid": self._home.pid, "why": error.message})
 
@@ -183,7 +184,3 @@ def _replace_witness(home: JobState, witness: GroupWitness) -> None:
     home.remote_children.ensure_proxy()
     for signo in witness.take_all():
         home.session.link.post(Signal(signo, b"", pid=REMOTE_CHILDREN))
-
-
-async def _no_progress(_: MoveProgress) -> None:
-    """Nobody follows this move."""

@@ -11,8 +11,9 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from omdiscd.admin.interfaces import MigrationControl, Progress
+from omdiscd.admin.interfaces import MigrationControl
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.peer import Progress
 from omprotocol.timeouts import scaled
 
 MOVES_AT_ONCE = 4

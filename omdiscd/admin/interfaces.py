@@ -6,7 +6,7 @@ They let each part be tested alone. The only implementation here is `NoMigration
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol, TypeVar
 
@@ -15,9 +15,9 @@ from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lock_use import LockUse
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.peer import Progress
 
 MoveTarget = int | Literal["home", "balance"]
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
 _Result = TypeVar("_Result")
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from migrated.daemon.refusal import refusal
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import Evacuation, nobody_listens
-from omdiscd.admin.interfaces import ClusterView, LoadSource, MigrationControl, MoveTarget, Progress
+from omdiscd.admin.interfaces import ClusterView, LoadSource, MigrationControl, MoveTarget
 from omdiscd.admin.machine import RunQueueLoad, measured_speed
 from omdiscd.admin.nodes import NodeQueries, no_response, not_configured
 from omdiscd.admin.placement import Placement
@@ -23,6 +23,7 @@ from omdiscd.admin.store import load_settings, save_settings, sync_settings
 from omdiscd.configuration.openmosix_config import OpenmosixConfig, apply_to
 from omdiscd.core import admin
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
+from omprotocol.peer import Progress
 from omprotocol.rhythm import next_beat
 
 log = logging.getLogger(__name__)

@@ -10,13 +10,14 @@ from collections.abc import Awaitable, Callable
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any
 
-from omdiscd.admin.interfaces import MoveTarget, Progress
+from omdiscd.admin.interfaces import MoveTarget
 from omdiscd.admin.nodes import FACTS_VERB, not_configured
 from omdiscd.admin.service import AdminService
-from omdiscd.control.registry import Caller, Registry, no_progress
+from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import to_plain
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
+from omprotocol.peer import Progress, no_progress
 from omprotocol.timeouts import scaled
 
 REMOTE_SETTING_S = scaled(10.0)

@@ -15,11 +15,11 @@ from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
-from omdiscd.control.registry import no_progress
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.service import HOMEWARD_S
 from omprotocol.errors import MosixError
+from omprotocol.peer import no_progress
 from omprotocol.rhythm import PACE, next_beat
 
 log = logging.getLogger(__name__)

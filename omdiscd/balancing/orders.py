@@ -39,10 +39,10 @@ from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.link_probe import probe_link
 from omdiscd.balancing.sampling.shim_time import ShimTime
 from omdiscd.cluster.node import ThisNode
-from omdiscd.control.registry import no_progress
 from omdiscd.migration.recalls import RecallOrder
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
+from omprotocol.peer import no_progress
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 

@@ -12,13 +12,9 @@ from typing import Any, Literal
 
 from omdiscd.control.pid_namespace import other_pid_namespace, uses_pids
 from omprotocol.errors import EXIT_FAILED, EXIT_REFUSED, MosixError
+from omprotocol.peer import Progress, no_progress
 
 Access = Literal["anyone", "owner", "admin"]
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
-
-
-async def no_progress(_body: dict[str, Any]) -> None:
-    """A Progress that nobody reads."""
 
 
 @dataclass

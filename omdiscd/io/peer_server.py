@@ -20,7 +20,7 @@ from omdiscd.io.client_work import serving
 from omprotocol.certificates import peer_node
 from omprotocol.errors import MosixError
 from omprotocol.frames import FRAME_LIMIT_BYTES, FrameError, encode_frame, read_frame
-from omprotocol.peer import PROTOCOL_VERSION, Progress
+from omprotocol.peer import PROTOCOL_VERSION, Progress, no_progress
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -37,17 +37,13 @@ UNREAD_PROGRESS_BYTES = 16 << 10
 """Progress reports are dropped once this much is unread, so that a slow peer never delays the work."""
 
 
-async def _no_progress(_body: dict[str, Any]) -> None:
-    return None
-
-
 @dataclass(frozen=True)
 class PeerCaller:
     """The calling node: its number from its certificate, its address, and a callback for progress reports."""
 
     node: int
     address: str
-    progress: Progress = field(default=_no_progress, repr=False, compare=False)
+    progress: Progress = field(default=no_progress, repr=False, compare=False)
 
 
 PeerHandler = Callable[[PeerCaller, dict[str, Any]], Awaitable[dict[str, Any]]]

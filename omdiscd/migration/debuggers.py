@@ -19,11 +19,12 @@ from migrated.linux.process_title import is_debugger
 from migrated.linux.procfs import status_field
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.cluster.node import MemberView
-from omdiscd.control.registry import Registry, no_progress
+from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import profile_of
+from omprotocol.peer import no_progress
 from omprotocol.rhythm import next_beat
 
 log = logging.getLogger(__name__)

@@ -32,12 +32,12 @@ from migrated.jail.placed_processes import PlacedAway, PlacedGuest
 from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
 from migrated.survey.cantmove import reasons_of_each
 from migrated.wire.standing_offer import STANDING_VERB
-from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
+from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.config import section
 from omdiscd.configuration.sections import MigrationForm
-from omdiscd.control.registry import Caller, Registry, no_progress
+from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.program_keys import program_of
 from omdiscd.io.readers import Readers
@@ -48,6 +48,7 @@ from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
+from omprotocol.peer import Progress, no_progress
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 

@@ -11,8 +11,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from migrated.core.hints import Hints
-from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
+from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Usage
 from omprotocol.errors import MosixError, PeerUnreachable
+from omprotocol.peer import Progress
 
 PeerAnswer = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 

@@ -23,7 +23,7 @@ from migrated.home.recovery.page_log import PageLog, StoredPages
 from migrated.home.recovery.pinned_files import PinnedFiles
 from migrated.home.recovery.saved_point import SavedPoint, SavedTree
 from migrated.home.state import HomeState, HostSession
-from migrated.wire.requests import MoveProgress
+from omprotocol.peer import no_progress
 
 _GROWTH_MAX: Final = 2
 """A log that has grown to so many times the size of its last point is replaced."""
@@ -57,7 +57,7 @@ class HostPoints:
         if not (layout.why_not or layout.would_multiply):
             self._must_resume = True
             home.request.cancellation.reset()
-            await receive_rounds(home, self._dispatcher, layout.areas, self._log, _no_progress)
+            await receive_rounds(home, self._dispatcher, layout.areas, self._log, no_progress)
             self._tracked = self._log.take_written()
 
     async def take(self) -> None:
@@ -110,7 +110,3 @@ class HostPoints:
             self._dispatcher.post_resume(keeps_tracking=True)
         else:
             self.end()
-
-
-async def _no_progress(_: MoveProgress) -> None:
-    """Nobody follows a point."""

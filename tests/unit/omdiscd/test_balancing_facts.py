@@ -25,7 +25,7 @@ from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from balancer.vetoes import IMPORTING, PASS_OF_PLACEABLE
 from migrated.core.hints import Hints
-from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
+from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Usage
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import facts as facts_module
 from omdiscd.balancing import programs as programs_module
@@ -39,6 +39,7 @@ from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, cpu_used_s,
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
 from omdiscd.balancing.surveys import MAX_SURVEYS, NOT_SURVEYED, REASONS_FOR_S
 from omdiscd.core.admin_process import ProcessRules
+from omprotocol.peer import Progress
 
 DEADLINE_S = 60.0
 USER = 1234
