@@ -25,6 +25,7 @@ STEP_S = 0.25
 _BLOCK_BYTES = 12_500_000
 _TABLE_BYTES = 600_000_000
 _ROUNDS = 8
+_TASK_STEPS = 4
 _FORK = multiprocessing.get_context("fork")
 _SELF = shlex.join([sys.executable, __file__])
 _shared: list[Any] = []
@@ -104,6 +105,13 @@ def _pool_per_round(steps: int) -> int:
     return sum(_pool_plain(len(range(number, steps, _ROUNDS))) for number in range(_ROUNDS))
 
 
+def _worker_per_task(steps: int) -> int:
+    """Each task of a second gets a new worker, as in a pool that has to contain a leak."""
+    tasks = [min(_TASK_STEPS, steps - first) for first in range(0, steps, _TASK_STEPS)]
+    with _FORK.Pool(JOBS, maxtasksperchild=1) as pool:
+        return sum(pool.map(_plain, tasks, 1))
+
+
 def _look_up(step: int) -> int:
     return _compute() * int(_shared[0][step * mmap.PAGESIZE % _TABLE_BYTES])
 
@@ -165,6 +173,7 @@ _JOBS: dict[str, Callable[[int], int]] = {
 _POOLS = {
     "pool-plain": _pool_plain,
     "pool-per-round": _pool_per_round,
+    "worker-per-task": _worker_per_task,
     "large-parent": _large_parent,
     "pool-manager": _pool_manager,
     "pool-unused-page": _pool_unused_page,
