@@ -10,6 +10,7 @@ from balancer.allowance import NO_USAGE, GuestUsage
 from balancer.decay import DecayChoice
 from balancer.leases import LeaseAsk
 from balancer.links import LinkProbe
+from balancer.pool_queue import QueuedTasks
 from balancer.settings import Settings
 from balancer.vector import Aged
 
@@ -81,6 +82,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     is_streaming: bool = False  # see `Forest.is_streaming`
     inherited_bytes: float = 0.0  # the part of `rss_bytes` that is counted for another member
     pool_workers: int = 1  # how many busy processes here take tasks from the same queue, itself included
+    queued: QueuedTasks | None = None  # in that queue; only known for a large worker below `mosrun --wide`
     circumstances: Circumstances = Circumstances()
 
 

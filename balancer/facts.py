@@ -11,6 +11,7 @@ import msgspec
 from balancer.decay import SLOW
 from balancer.links import CALL_S, HOME_BYTES_PER_S, LAN, LinkSpeed
 from balancer.migration_cost import MoveCost
+from balancer.pool_queue import QueuedTasks
 from balancer.topology import ALL_FAST, Topology
 
 
@@ -56,6 +57,11 @@ class PeerFacts(msgspec.Struct, frozen=True, gc=False):
     move_cost: MoveCost | None = None  # of a move to it; None = that of the view
 
 
+def is_idle(load: float, cpus: float) -> bool:
+    """Whether a node with this load has a processor without work."""
+    return load + min(1.0, cpus) / 2 < cpus
+
+
 def speed_at(node: OwnFacts | PeerFacts, load: float) -> float:
     """The mean speed of the node's busy processors at this load."""
     return node.speed * node.topology.pace(load, node.cpus)
@@ -98,6 +104,7 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     descendants: tuple[int, ...] = ()  # they move with it, and are included in these facts
     pool_workers: int = 1  # see ProcessSample
     stalled_on: frozenset[int] = frozenset()  # the nodes to which a move of its program has stalled lately
+    queued: QueuedTasks | None = None  # see ProcessSample
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

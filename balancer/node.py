@@ -70,6 +70,8 @@ from balancer.vector import URGENT
 MAX_LOST = 4096
 NEW_CROWD_S = 6.0
 """An overload younger than this is sampled more often, so that a lasting one is recognised and spread sooner."""
+NEXT_CROWD_S = 2.0
+"""For so long after an overload, the next one is looked for more often: a program may make one pool after another."""
 
 
 class BalancerCore:
@@ -111,6 +113,7 @@ class BalancerCore:
         self._arrivals = 0
         self._asks = 0
         self._last_tick: float | None = None
+        self._crowded_at = -math.inf
         self._handlers: dict[type, Callable[..., list[Command]]] = {
             Tick: self._tick,
             VectorReceived: self._vector_received,
@@ -181,11 +184,16 @@ class BalancerCore:
         """Whether a tick between the regular ones is worth its CPU time. `started`: the processes that are new."""
         if self.are_all_brief or self.settings.stay or not self.members or self.departures.is_full:
             return False
-        queued = self.load() - self.departures.load() - max(1.0, self.settings.fast_cpus)
-        if started > 0:
-            return queued + started > 0.5
+        queued = self._queued()
+        if started > 0 and queued + started > 0.5:
+            return True
         crowded_s = max(self.steadiness.lasted_s(now), self.steadiness.above_s(self.settings.cpus, now))
-        return queued > 0.5 and crowded_s < NEW_CROWD_S
+        is_new = crowded_s < NEW_CROWD_S if queued > 0.5 else now - self._crowded_at < NEXT_CROWD_S
+        return is_new and self.peers.has_idle_cpu(self.gossip)
+
+    def _queued(self) -> float:
+        """The load that stays here and has no fast core."""
+        return self.load() - self.departures.load() - max(1.0, self.settings.fast_cpus)
 
     def link_to_probe(self, now: float) -> int:
         """The peer whose link the caller is to measure now, or 0.  The result is a `LinkProbed`."""
@@ -275,6 +283,8 @@ class BalancerCore:
         self.steadiness.observe(running - table.yielding_load(), now)  # a move must not look like a new imbalance
         self.share = min(1.0, settings.cpus / max(1.0, running))
         self.are_all_brief = self.runs.are_all_brief(now)
+        if self._queued() > 0.5:
+            self._crowded_at = now
         self.filters = node_load.step(self.filters, running, self._arrivals, elapsed)
         self.efficiency = utilisability.step(self.efficiency, event.memory_stall)
         self._departed_load = 0.0

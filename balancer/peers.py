@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from balancer.facts import PeerFacts
+from balancer.facts import PeerFacts, is_idle
 from balancer.gossip import Gossip
 from balancer.host_costs import HostCosts
 from balancer.links import LinkBook
@@ -60,6 +60,11 @@ class PeerBook:
         """The estimated load of a node; 0 when unknown."""
         known = gossip.table.get(node)
         return self._load(node, known[0], known[1]) if known is not None else 0.0
+
+    def has_idle_cpu(self, gossip: Gossip) -> bool:
+        """Whether some live member has a processor without work."""
+        known = (one for node, one in gossip.table.items() if node in self.living)
+        return any(is_idle(self._load(entry.node, entry, born), entry.cpus) for entry, born in known)
 
     def _load(self, node: int, entry: LoadEntry, born: float) -> float:
         load = entry.load

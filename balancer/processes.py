@@ -151,6 +151,7 @@ class TrackedProcess:
             is_placeable_compiler=sample.is_placeable_compiler,
             is_wide=sample.is_wide,
             pool_workers=sample.pool_workers,
+            queued=sample.queued,
         )
 
 

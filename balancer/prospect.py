@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from balancer.facts import PeerFacts, ProcessFacts, View
+from balancer.facts import PeerFacts, ProcessFacts, View, is_idle
 from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
 from balancer.links import LAN
 from balancer.migration_cost import MoveCost, lost_s, prior_of
@@ -68,23 +68,23 @@ def _remaining_s(process: ProcessFacts) -> float:
     return (process.cpu_s if process.remaining_s is None else process.remaining_s) * min(1.0, process.demand)
 
 
-def _work_from_pool_s(process: ProcessFacts, share: float) -> float:
-    """The CPU time left to a worker that gets a processor of its own, if its pool has done half of its work.
+def _work_from_pool_s(process: ProcessFacts, left_s: float, share: float) -> float:
+    """The CPU time left to a worker that gets a processor of its own, if each worker would have `left_s` to do here.
 
     It then takes more tasks from the queue than its siblings, which each have `share` of a processor.
     """
-    return process.cpu_s * process.pool_workers / (process.pool_workers * share + 1)
+    return left_s * process.pool_workers / (process.pool_workers * share + 1)
 
 
 def _is_idle(peer: PeerFacts) -> bool:
-    return not (peer.refuses or peer.distrust) and peer.load + min(1.0, peer.cpus) / 2 < peer.cpus
+    return not (peer.refuses or peer.distrust) and is_idle(peer.load, peer.cpus)
 
 
 class Prospect:
     """What moving one process saves here, and for how long. `backlog`: the result of `backlog_s`."""
 
     def __init__(self, view: View, process: ProcessFacts, backlog: float) -> None:
-        own, limits = view.own, view.limits
+        own = view.own
         self._view, self._process = view, process
         self._share = min(1.0, own.cpus / max(1.0, own.load))
         self._widens_job = process.is_wide and any(map(_is_idle, view.peers))
@@ -92,19 +92,29 @@ class Prospect:
         self.saved = relief(own, process, view.nodes)
         self._to_home = view.link_to(process.home) if process.home != own.node else LAN
         if process.remaining_s is None:
-            self.life_s = max(limits.least_life_s, process.cpu_s)
-            lasting = lasting_s(process, own, limits)
-            if self._widens_job:
-                self.life_s = max(self.life_s, _work_from_pool_s(process, self._share))
-                # Any overload is an imbalance then.
-                imbalance_s = max(own.steady_s, own.crowded_s if process.rss_bytes < _CHEAP_BYTES else 0.0)
-                lasting = max(lasting, min(self.life_s, imbalance_s))
+            self.life_s, lasting = self._guessed_life_and_lasting_s()
         else:
             self.life_s = process.remaining_s
             queued_s = (backlog - _remaining_s(process)) / max(1.0, own.cpus)
             lasting = min(self.life_s, max(own.steady_s, queued_s))
         self._lasting_s = lasting
         self.cost_s, self.lasting_s = self.cost_and_lasting_s(view.move_cost)
+
+    def _guessed_life_and_lasting_s(self) -> tuple[float, float]:
+        """Half of the work is taken to be done, unless the queue of a pool shows more, or all that is left."""
+        process, own, limits = self._process, self._view.own, self._view.limits
+        left_s, queued_s = process.cpu_s, 0.0
+        if (queued := process.queued) is not None:
+            queued_s = queued.left_s
+            left_s = max(0.0 if queued.are_all else left_s, queued_s * self._share * own.speed)
+        life_s = max(limits.least_life_s, left_s)
+        lasting = min(life_s, lasting_s(process, own, limits))
+        if self._widens_job:
+            life_s = max(life_s, _work_from_pool_s(process, left_s, self._share))
+            # Any overload is an imbalance then.
+            imbalance_s = max(own.steady_s, queued_s, own.crowded_s if process.rss_bytes < _CHEAP_BYTES else 0.0)
+            lasting = max(lasting, min(life_s, imbalance_s))
+        return life_s, lasting
 
     def too_young(self) -> str:
         """Why the process must first show that it lives longer than a move takes; empty if it need not."""

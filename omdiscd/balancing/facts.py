@@ -39,6 +39,7 @@ from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.programs import DesktopClients, exemption
 from omdiscd.balancing.sampling.channels import ChannelWatch
 from omdiscd.balancing.sampling.local_calls import LocalCalls
+from omdiscd.balancing.sampling.pool_queues import PoolQueues
 from omdiscd.balancing.sampling.pool_tasks import PoolTasks
 from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.balancing.sampling.slurm_tasks import shares_of, slurm_tasks_of
@@ -98,6 +99,7 @@ class ProcessFactsOfHere:
         self._pool_tasks = PoolTasks()
         self._surveys = surveys.Surveys(migration)
         self._channels = ChannelWatch(self._surveys.reader)
+        self._pool_queues = PoolQueues(self._surveys.reader)
         self._in_the_kernel: set[tuple[int, int]] = set()
         self.forest = Forest({}, {})
         """The processes at the last sample."""
@@ -200,6 +202,8 @@ class ProcessFactsOfHere:
         self._pool_tasks.keep_only(busy)
         for pid, size in self._pool_tasks.pool_sizes().items():
             busy[pid].pool_workers = size
+        for pid, queued in self._pool_queues.look(self._pool_tasks.wide_pools(self._sampler.processes), now).items():
+            busy[pid].queued = queued
         self._add_asked(found := list(samples.values()))
         return found
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from typing import NamedTuple
 
 from balancer.events import RecentTasks
@@ -57,6 +57,14 @@ class PoolTasks:
         mains = {pid: main for (pid, _), (main, seen, _) in self._known.items() if seen.reads >= 4 and seen.writes}
         sizes = Counter(mains.values())
         return {pid: sizes[main] for pid, main in mains.items()}
+
+    def wide_pools(self, processes: Mapping[int, Seen]) -> dict[int, list[Seen]]:
+        """By the PID of its main process: the workers of each pool below `mosrun --wide`."""
+        pools: dict[int, list[Seen]] = {}
+        for (pid, _), (main, _, recent) in self._known.items():
+            if recent.is_declared and pid in processes:
+                pools.setdefault(main, []).append(processes[pid])
+        return pools
 
     def keep_only(self, pids: Container[int]) -> None:
         """Forget the other processes."""

@@ -14,6 +14,7 @@ from balancer.explain import explain
 from balancer.facts import Hold, Limits, MoveTo, OwnFacts, PeerFacts, ProcessFacts, Stay, View
 from balancer.migration_cost import MoveCost
 from balancer.policies import POLICIES, policy_named
+from balancer.pool_queue import QueuedTasks
 from balancer.ring import DecisionRing, load_dump
 from balancer.simulate.main import main as omsim
 from omprotocol.reason import as_reason
@@ -109,6 +110,25 @@ def test_a_worker_that_would_take_over_tasks_of_its_siblings_moves_sooner(
     cpu_s: float, pool_workers: int, is_wide: bool, peer_load: float, moves: bool
 ) -> None:
     pool = (process(pid, cpu_s=cpu_s, rss_bytes=600e6, is_wide=is_wide, pool_workers=pool_workers) for pid in range(4))
+    assert isinstance(choose(view(*pool, peers=(peer(2, peer_load),), steady_s=4 * cpu_s), 1), MoveTo) == moves
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "queued", "peer_load", "moves"),
+    [
+        (0.3, None, 0.0, False),
+        (0.3, QueuedTasks(30.0, True), 0.0, True),
+        (0.3, QueuedTasks(30.0, False), 0.0, True),
+        (0.3, QueuedTasks(30.0, True), 1.0, False),
+        (0.3, QueuedTasks(5.0, True), 0.0, False),
+        (1.8, QueuedTasks(1.0, True), 0.0, False),
+        (1.8, QueuedTasks(1.0, False), 0.0, True),
+    ],
+)
+def test_a_large_worker_moves_by_the_tasks_in_its_queue(
+    cpu_s: float, queued: QueuedTasks | None, peer_load: float, moves: bool
+) -> None:
+    pool = (process(pid, cpu_s=cpu_s, rss_bytes=600e6, is_wide=True, pool_workers=4, queued=queued) for pid in range(4))
     assert isinstance(choose(view(*pool, peers=(peer(2, peer_load),), steady_s=4 * cpu_s), 1), MoveTo) == moves
 
 

@@ -142,6 +142,22 @@ def test_a_start_is_worth_a_tick_if_it_must_wait_for_a_cpu() -> None:
     assert [made.wants_tick(started, 1.1) for started in (0, 1, 2)] == [False, False, True]
 
 
+@pytest.mark.parametrize(("peer_load", "wants"), [(0.0, True), (1.0, False)])
+def test_a_new_crowd_is_worth_further_ticks_only_while_a_node_is_idle(peer_load: float, wants: bool) -> None:
+    made = core(members=(2,))
+    made.handle(VectorReceived(2, ((entry(2, 1, load=peer_load), 0.0),)), 0.1)
+    made.handle(Tick(jobs(3, 0.1), 4 * GB, GB), 0.1)
+    assert made.wants_tick(0, 0.35) == wants
+
+
+def test_the_next_crowd_is_looked_for_just_after_one_has_ended() -> None:
+    made = core(members=(2,))
+    assert tick(made, jobs(3, 0.1), 0.1) == []
+    made.handle(ProcessesEnded((10, 11, 12)), 0.2)
+    tick(made, (), 0.22)
+    assert [made.wants_tick(0, now) for now in (0.5, 3.0)] == [True, False]
+
+
 def test_an_idle_cpu_is_filled_although_the_loads_per_cpu_are_close() -> None:
     crowd = [process(10 + i, remaining_s=20.0, is_sure=True) for i in range(9)]
     for load, kind in ((7.0, MoveTo), (8.0, Stay)):
