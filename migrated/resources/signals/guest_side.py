@@ -86,7 +86,7 @@ class GuestSignals(GuestSide):
             return
         real, effective = map(int, status["Uid"].split()[:2])
         request = _Request(call, own_id(status, "NStgid"), target or -own_id(status, "NSpgid"))
-        if request.target > 0 and any(one.pid == request.target for one in self._processes()):
+        if target == request.sender or (target > 0 and any(one.pid == target for one in self._processes())):
             answer(self._listener, call, None)
             return
         if request.target == ALL_PROCESSES and not effective:
