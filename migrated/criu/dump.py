@@ -37,7 +37,7 @@ from migrated.images.posix_timers import fire_lost_timers
 from migrated.images.seccomp import forget_filter
 from migrated.images.security_labels import forget_profiles
 from migrated.images.split_pipes import renumber_write_ends
-from migrated.images.syscall_restart import forget_finished_calls, interrupt_calls, restart_calls
+from migrated.images.syscall_restart import forget_finished_calls, restart_calls
 from migrated.images.tcp import correct_windows, mark_established
 from migrated.images.timerfd import rearm_timerfds
 from migrated.images.user_namespace import forget_user_namespace
@@ -119,8 +119,7 @@ class RunningDump:
             mark_semaphores(self.request.images_dir)
             forget_filter(self.request.images_dir, is_jail_filter)
             forget_profiles(self.request.images_dir, map(security_label, _process_tree(self.request.pid)))
-            fired = fire_lost_timers(self.request.images_dir, self.request.pid)
-            interrupt_calls(self.request.images_dir, fired)
+            fire_lost_timers(self.request.images_dir, self.request.pid)
             return DumpOutcome(images_dir=self.request.images_dir, duration_s=time.monotonic() - self._started_s)
         tail = log_tail(os.path.join(self.request.images_dir, self.request.log_file))
         if result.get("message"):

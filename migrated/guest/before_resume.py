@@ -7,20 +7,15 @@ from collections.abc import Mapping
 from migrated.core.x86 import Call
 from migrated.deputy.stops import stop_restored
 from migrated.guest.state import GuestState
+from migrated.images.syscall_restart import NEVER_INTERRUPTED, repeated_calls
 from migrated.memory.deferred_writes import DeferredWrites
 from migrated.probe.sched_attributes import needs_other_personality
 from migrated.probe.status import parent_of
 from migrated.probe.timed_waits import innermost_tid
+from migrated.ptrace.restart_registers import make_interrupted
 from migrated.ptrace.seize import release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival
-from migrated.wire.messages import Prepare
-
-
-def needs_adjusting(prepare: Prepare) -> bool:
-    """Whether a process of the tree is stopped, or needs a personality(2) that CRIU does not restore."""
-    has_stopped = any(one.is_stopped for one in prepare.attributes.values())
-    return has_stopped or needs_other_personality(prepare.jail.get("personality", 0), prepare.attributes)
 
 
 def adjust(guest: GuestState, arrival: Arrival, deferred: DeferredWrites) -> None:
@@ -46,9 +41,23 @@ def adjust(guest: GuestState, arrival: Arrival, deferred: DeferredWrites) -> Non
                 tracee.put_back()
         for kind in guest.kinds:
             kind.adjust(arrival, held)
+        _interrupt_calls(threads, repeated_calls(guest.images))
     finally:
         guest.link.pause_sync_points(is_paused=False)
         release_all(threads)
+
+
+def _interrupt_calls(threads: list[Tracee], repeated: Mapping[int, tuple[int, int]]) -> None:
+    """A rewound thread would run the handler of a signal that has come since the dump, and then begin to wait anew."""
+    for tracee in threads:
+        registers = tracee.registers()
+        call = registers.rax
+        if (
+            repeated.get(innermost_tid(f"/proc/{tracee.tid}")) == (call, registers.rip)
+            and call not in NEVER_INTERRUPTED
+        ):
+            make_interrupted(registers, call)
+            tracee.set_registers(registers)
 
 
 def _stop_again(held: Mapping[int, list[Tracee]], host_pid: int, pid: int, *, is_told: bool) -> None:

@@ -7,7 +7,7 @@ import asyncio
 from migrated.core.reasons.staying import Why
 from migrated.core.rseq_area import NO_FLAGS
 from migrated.core.x86 import Call
-from migrated.guest.before_resume import adjust, needs_adjusting
+from migrated.guest.before_resume import adjust
 from migrated.guest.body import BodyMaker
 from migrated.guest.forks import GuestForks
 from migrated.guest.migrate_in import next_order
@@ -57,8 +57,6 @@ class CriuBodyMaker(BodyMaker):
         return self._memory.streamed_bytes
 
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
-        prepare, needs = arrival.prepare, arrival.needs
-        needs.adjusting = needs_adjusting(prepare) or prepare.is_traced or self._defers
         sides = [resource.guest(self._guest, arrival) for resource in RESOURCES]
         return [*sides, GuestForks(self._guest, arrival, self._guest.call_table(Call.CLONE)[1])]
 
@@ -116,8 +114,7 @@ class CriuBodyMaker(BodyMaker):
         await guest.expect(BodyRestored)
         if arrival.prepare.is_traced or arrival.memory_at_home:
             guest.create_tracing(arrival, is_placed=False).attach()
-        if guest.jail.spec.starts_frozen:
-            adjust(guest, arrival, self._deferred)
+        adjust(guest, arrival, self._deferred)
 
     async def free(self) -> None:
         self._memory.end()

@@ -25,7 +25,6 @@ def jail_spec(spec: GuestSpec, facts: JailFacts, needs: JailNeeds, work_dir: str
         "work_dir": work_dir,
         "images_dir": images_dir,
         "has_private_uid": bool(spec.private_uid),
-        "lacks_state": needs.adjusting,
         "mfs": mounted_for(Path(spec.run_dir), facts["mfs_at_home"]),
     }
     from_home = {name: value for name, value in facts.items() if name in JailFacts.__annotations__}

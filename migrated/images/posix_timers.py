@@ -18,18 +18,16 @@ from migrated.probe.status import descendants
 _ITIMER_SIGNALS = {"real": signal.SIGALRM, "virt": signal.SIGVTALRM, "prof": signal.SIGPROF}
 
 
-def fire_lost_timers(images_dir: str, pid: int) -> dict[int, set[int]]:
-    """Make the timers that expired during the dump fire right after the restore.  Returns their signals by PID.
+def fire_lost_timers(images_dir: str, pid: int) -> None:
+    """Make the timers that expired during the dump fire right after the restore.
 
     `pid`: the root of the dumped tree, still frozen.  Raises ValueError, OSError.
     """
     pending = dict(_pending_now(each) for each in (pid, *descendants(pid)))
-    fired = {}
     for task in tasks(images_dir):
         with edit_core(core_path(images_dir, task.pid)) as core:
-            fired[task.pid] = pending.get(task.pid, set()) - set(map(signal_number, queued_signals(core)))
-            _rearm(core.tc.timers, fired[task.pid])
-    return fired
+            lost = pending.get(task.pid, set()) - set(map(signal_number, queued_signals(core)))
+            _rearm(core.tc.timers, lost)
 
 
 def _rearm(timers: Entry, lost: set[int]) -> None:

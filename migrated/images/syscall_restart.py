@@ -9,12 +9,12 @@ the call is left alone, because the program may rely on EINTR.
 from __future__ import annotations
 
 import os
-import signal
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
+from pathlib import Path
 
 from migrated.core.syscall_rules import is_intercepted, verdicts
 from migrated.core.syscall_table import TABLE, numbers_of
-from migrated.images.image import edit_core, images_of
+from migrated.images.image import edit_core, images_of, read_first
 from migrated.images.messages import Entry
 from migrated.images.processes import core_path, queued_signals, signal_number, tasks
 from migrated.linux.procfs import innermost_id
@@ -82,9 +82,6 @@ _MAY_BLOCK = ALWAYS_INTERRUPTED | set(
 """The intercepted calls that a signal can interrupt at home too."""
 NEVER_INTERRUPTED = frozenset(numbers_of("clone fork vfork execve execveat clone3")) | _INTERCEPTED - _MAY_BLOCK
 """Forks, execs, and the calls that block only because the jail intercepts them."""
-_SA_RESTART = 0x10000000
-_SIG_IGN = 1
-_SIGNALS_WITH_ACTIONS = [signo for signo in range(1, 65) if signo not in (signal.SIGKILL, signal.SIGSTOP)]
 _EINTR = (1 << 64) - 4
 _SYSCALL = b"\x0f\x05"
 _NO_CALL = (1 << 64) - 1
@@ -152,19 +149,14 @@ def complete_connects(images_dir: str, threads: Iterable[int]) -> None:
                     _return(core.thread_info.gpregs, 0)
 
 
-def interrupt_calls(images_dir: str, fired: Mapping[int, set[int]]) -> None:
-    """Make calls fail with EINTR that CRIU would restart, but that a signal handler is about to interrupt.
+def repeated_calls(images_dir: str | Path) -> dict[int, tuple[int, int]]:
+    """The call that each thread is set up to repeat, and the address of its `syscall` instruction, by thread id.
 
-    `fired`: the signals of timers that fire right after the restore, by PID.  Raises ValueError, OSError.
+    Raises ValueError, OSError.
     """
-    for task in tasks(images_dir):
-        with edit_core(core_path(images_dir, task.pid)) as core:
-            call = _restarting_call(core)
-            if call is None or call in NEVER_INTERRUPTED:
-                continue
-            handler = _first_handler(core, _deliverable(core, fired.get(task.pid, ())))
-            if handler is not None and (call in ALWAYS_INTERRUPTED or not handler.flags & _SA_RESTART):
-                _return(core.thread_info.gpregs, _EINTR)
+    cores = {int(path.stem.removeprefix("core-")): read_first(path) for path in images_of(images_dir, "core-")}
+    calls = {tid: _restarting_call(core) for tid, core in cores.items()}
+    return {tid: (call, cores[tid].thread_info.gpregs.ip) for tid, call in calls.items() if call is not None}
 
 
 def _restarting_call(core: Entry) -> int | None:
@@ -188,15 +180,7 @@ def _return(regs: Entry, result: int) -> None:
     regs.ip += len(_SYSCALL)
 
 
-def _deliverable(core: Entry, fired: Iterable[int] = ()) -> list[int]:
-    """The pending or `fired` signals that are not blocked.  A blocked one, as for a signalfd, interrupts no call."""
+def _deliverable(core: Entry) -> list[int]:
+    """The pending signals that are not blocked.  A blocked one, as for a signalfd, interrupts no call."""
     blocked = core.tc.blk_sigset | core.thread_core.blk_sigset
-    return [signo for signo in [*map(signal_number, queued_signals(core)), *fired] if not blocked >> (signo - 1) & 1]
-
-
-def _first_handler(core: Entry, signals: list[int]) -> Entry | None:
-    """The sigaction of the first of these signals that has a handler."""
-    if not signals:
-        return None
-    actions = dict(zip(_SIGNALS_WITH_ACTIONS, core.tc.sigactions, strict=False))
-    return next((actions[signo] for signo in signals if signo in actions and actions[signo].sigaction > _SIG_IGN), None)
+    return [signo for signo in map(signal_number, queued_signals(core)) if not blocked >> (signo - 1) & 1]

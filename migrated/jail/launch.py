@@ -120,7 +120,7 @@ def launch(
         foreground_pgid=spec.pgid,
         personality=spec.personality,
         clocks_ahead_ns=spec.clocks_ahead_ns,
-        freeze_dir=freeze_dir if spec.starts_frozen else None,
+        freeze_dir=freeze_dir,
     )
     # CRIU cannot restore a guest's own seccomp filters on top of ours.
     heard = heard and not os.path.exists(os.path.join(images_dir, GUESTS_FILTERS))

@@ -12,8 +12,6 @@ from migrated.jail.standing.terminal import JobTerminal
 class JailNeeds:
     """The needs of one guest.  They are decided on the host, before its jail is built."""
 
-    adjusting: bool = False
-    """Whether the body must start frozen, so that system calls can be injected before it runs."""
     intercepts_stats: bool = False
     intercepts_polls: bool = False
     watched_fds: list[int] = field(default_factory=list)

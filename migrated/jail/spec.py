@@ -51,7 +51,6 @@ class JailSpec(msgspec.Struct, kw_only=True):
     freezer_dir: str | None = None  # the cgroup for the process tree; None: create one
     max_read_bytes: int = 1 << 20
     clocks_ahead_ns: tuple[int, int] = (0, 0)  # how far home's CLOCK_MONOTONIC and CLOCK_BOOTTIME are ahead
-    lacks_state: bool = False  # whether the guest shim must add state that CRIU does not restore
     limits: JobLimits = JobLimits()
     has_private_uid: bool = False  # whether the jail is in a user namespace: see linux/private_uid.py
     has_ipv6: bool = True  # whether home's kernel has IPv6
@@ -60,11 +59,6 @@ class JailSpec(msgspec.Struct, kw_only=True):
     def leads_terminal(self) -> bool:
         """Whether the guest leads the session of its terminal."""
         return self.ctty and self.sid == self.pid
-
-    @property
-    def starts_frozen(self) -> bool:
-        """Whether the guest is restored frozen, because the guest shim must complete its state before it runs."""
-        return self.leads_terminal or self.lacks_state
 
     def check(self) -> None:
         """Raise ValueError if an ID is invalid."""

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 from migrated.core.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Registers
-from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS, NEVER_INTERRUPTED, WITH_RESTART_BLOCK
+from migrated.images.syscall_restart import (
+    ALWAYS_INTERRUPTED,
+    INTERRUPTED_BY_STOPS,
+    NEVER_INTERRUPTED,
+    WITH_RESTART_BLOCK,
+)
 from migrated.probe.timed_waits import RESTARTED, Wait
 from migrated.ptrace.process_state import ThreadState
 
 _EINTR = 4
+_SYSCALL_BYTES = 2
 STOPPED = (WORD + 1 - ERESTART_RESTARTBLOCK, WORD + 1 - _EINTR, WORD + 1 - ERESTARTNOHAND)
 """The values of rax in a thread whose wait was interrupted by a stop."""
 
@@ -30,6 +36,16 @@ def resumable(thread: ThreadState) -> Registers:
     elif call in NEVER_INTERRUPTED and result == WORD + 1 - ERESTARTSYS:  # being intercepted by the jail
         registers.rax = WORD + 1 - ERESTARTNOINTR
     return registers
+
+
+def make_interrupted(registers: Registers, call: int) -> None:
+    """Turn a thread that CRIU has rewound to the `syscall` instruction of `call` into one that is stopped in that call.
+
+    The kernel then decides when the thread resumes: it repeats the call, unless a signal's handler is to interrupt it.
+    """
+    registers.orig_rax = call
+    registers.rip += _SYSCALL_BYTES
+    registers.rax = WORD + 1 - (ERESTARTNOHAND if call in ALWAYS_INTERRUPTED else ERESTARTSYS)
 
 
 def with_time_left(registers: bytes, wait: Wait) -> bytes:

@@ -10,13 +10,13 @@ from __future__ import annotations
 import errno
 from collections.abc import Iterable
 
-from migrated.core.x86 import ERESTARTNOHAND, ERESTARTSYS, WORD
-from migrated.images.syscall_restart import ALWAYS_INTERRUPTED, NEVER_INTERRUPTED, WITH_RESTART_BLOCK
+from migrated.core.x86 import ERESTARTNOHAND, WORD
+from migrated.images.syscall_restart import NEVER_INTERRUPTED, WITH_RESTART_BLOCK
 from migrated.probe.timed_waits import RESTARTED, Wait
-from migrated.ptrace.restart_registers import STOPPED
+from migrated.ptrace.restart_registers import STOPPED, make_interrupted
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 
-_FAILED, _UNLESS_HANDLED, _AS_HANDLER_SAYS = (WORD + 1 - code for code in (errno.EINTR, ERESTARTNOHAND, ERESTARTSYS))
+_FAILED, _UNLESS_HANDLED = WORD + 1 - errno.EINTR, WORD + 1 - ERESTARTNOHAND
 
 
 def resume_interrupted_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
@@ -29,8 +29,7 @@ def resume_interrupted_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
         return
     call, size = registers.orig_rax, len(SYSCALL_INSTRUCTION)
     if registers.rax == call != RESTARTED and tracee.read(registers.rip, size) == SYSCALL_INSTRUCTION:
-        registers.rip += size
-        registers.rax = _UNLESS_HANDLED if call in ALWAYS_INTERRUPTED else _AS_HANDLER_SAYS
+        make_interrupted(registers, call)
     elif registers.rax == _FAILED and call in WITH_RESTART_BLOCK:
         registers.rax = _UNLESS_HANDLED
     wait = next((wait.from_now() for wait in waits if wait.tid == tracee.tid), None)

@@ -288,10 +288,11 @@ def restore(jail: Jail, guest: Guest, keys: list[str] | None = None, **arguments
 
 
 def release(jail: Jail) -> None:
-    """Release the post-restore barrier and wait until the restore is complete."""
+    """Release the post-restore barrier and let the restored guest run."""
     jail.send("go")
     event = jail.wait_for("restored", "restore-failed", timeout_s=LIMIT_S)
     assert event["ev"] == "restored", event
+    jail.thaw()
 
 
 def until(condition: Callable[[], bool]) -> None:

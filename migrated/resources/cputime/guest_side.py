@@ -19,8 +19,6 @@ class GuestCpuTime(GuestSide):
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._accounts: dict[int, Account] = {}
-        if arrival.prepare.section(UsedTime).used:
-            arrival.needs.adjusting = True
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         self._accounts = accounts_for(self.guest.body, arrival.prepare.section(UsedTime).used)

@@ -42,7 +42,7 @@ class GuestDormantMemory(GuestSide):
         """Empty while only CRIU's code runs in the tree."""
         self._needless = NeedlessCalls()
         if section.dormant_ranges:
-            arrival.needs.watched_memory, arrival.needs.adjusting = section.dormant_ranges, True
+            arrival.needs.watched_memory = section.dormant_ranges
             arrival.memory_at_home = self._label_at
 
     def at_barrier(self, arrival: Arrival) -> None:

@@ -36,7 +36,6 @@ class GuestIdentity(GuestSide):
         """None while the callers are CRIU's."""
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
-        arrival.needs.adjusting = True
         arrival.needs.intercepts_stats = True
         arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 

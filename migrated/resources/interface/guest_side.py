@@ -81,7 +81,7 @@ class Arrival:
     tasks: list[asyncio.Task[None]]
     """The background work, in order.  The first task ends when the jail is built."""
     needs: JailNeeds = field(default_factory=JailNeeds)
-    """For the kinds' constructors to fill in.  `adjust` may not be called unless `needs.adjusting` is set."""
+    """For the kinds' constructors to fill in."""
     locked_inodes: set[int] = field(default_factory=set)
     """After the kinds' constructors: the inode numbers of the files on which a deputy holds a lock."""
     images_dir: str | None = None

@@ -62,8 +62,6 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
         section = arrival.prepare.section(SemaphoresAtHome)
         self._queue_operations = frozenset(QueueOperation if section.serves_queues else ())
         self._is_used = any(spec.kind == RELAY_KIND for spec in arrival.prepare.relays)
-        if section.semaphores:
-            arrival.needs.adjusting = True
         if section.guarded_pipes:
             arrival.needs.intercepts_polls = True
 

@@ -58,8 +58,6 @@ class GuestTerminal(GuestSide):
         self._terminal: RelayTerminal | None = None
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "tty"]
         arrival.needs.terminal_keys = [spec.key for spec in specs]
-        if arrival.prepare.section(TerminalFlags).terminal_flags:
-            arrival.needs.adjusting = True
         if specs and arrival.prepare.jail.get("tty_index") is None:
             self._adopt(arrival, *open_relay())
             arrival.needs.terminal_fd = self._relays.slave

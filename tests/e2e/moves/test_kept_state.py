@@ -121,3 +121,18 @@ def test_a_real_time_signal_that_arrives_during_a_return_keeps_its_turn(home: No
             home.run(["/bin/kill", "-s", "40", "-q", "2", str(process.pid)])
         assert mover.result().returncode == 0
         assert ask(process, "[signal.sigwaitinfo([40]).si_status for _ in range(2)]") == "[1, 2]"
+
+
+@pytest.mark.parametrize("call", ["pause()", "read(os.pipe()[0], ctypes.create_string_buffer(1), 1)"])
+def test_a_signal_that_comes_between_the_dump_and_the_start_interrupts_a_wait(cluster, home, call) -> None:
+    host = cluster.nodes[2]
+    with start(home, PYTHON, "/tmp/recalled.py", "waits-for-a-signal", user="om") as process:
+        ask(process, "signal.signal(signal.SIGUSR1, lambda *_: None)")
+        assert ask(process, f"print('waiting', flush=True) or checked(libc.{call})") == "waiting"
+        home.wait_for(lambda: ") S " in home.path_of(f"/proc/{process.pid}/stat").read_text(), "the wait")
+        with held(host, "guest-ran") as reached:
+            mover = Mover(home, process, 2)
+            reached()
+            host.run(["pkill", "-USR1", "-f", "waits-for-a-signal$"])
+        assert mover.result().returncode == 0
+        assert read_line(process) == "EINTR"

@@ -1,7 +1,6 @@
 """The corrections of images, on images built from CRIU's messages."""
 
 import ctypes
-import errno
 import os
 import signal
 import struct
@@ -31,7 +30,7 @@ from migrated.images.messages import (
 from migrated.images.pending_sigcont import take_pending_sigcont
 from migrated.images.pty import make_masters
 from migrated.images.seccomp import forget_filter
-from migrated.images.syscall_restart import forget_finished_calls, interrupt_calls, restart_calls
+from migrated.images.syscall_restart import forget_finished_calls, repeated_calls, restart_calls
 from migrated.images.tcp import correct_windows
 from migrated.images.timerfd import rearm_timerfds
 from migrated.images.zombie_status import mark_high_statuses, marked_status
@@ -73,34 +72,18 @@ def thread(ax: int, call: int, ip: int, **parts: object) -> Entry:
 
 
 @pytest.mark.parametrize(
-    ("call", "offset", "expected"),
-    [(0, 2, (0, 2)), (1, 2, (1, 2)), (7, 2, (7, 2)), (-1, 0, (-1, 0)), (0, 0, (-errno.EINTR, 2))],
+    ("call", "offset", "is_repeated"),
+    [(0, 2, False), (1, 2, False), (7, 2, False), (-1, 0, False), (0, 0, True)],
     ids=["read returned 0", "write returned 1", "poll returned 7", "in no call", "read is to be repeated"],
 )
-def test_a_call_that_returned_its_own_number_is_not_interrupted(tmp_path: Path, call, offset, expected) -> None:
+def test_a_call_that_returned_its_own_number_is_not_repeated(tmp_path: Path, call, offset, is_repeated) -> None:
     code = ctypes.create_string_buffer(bytes.fromhex("0f05 4885c0"))  # syscall; test rax, rax
     start, pid, word = ctypes.addressof(code), os.getpid(), 1 << 64
-    handled = {"sigactions": [{"sigaction": 0x1000}], "signals_s": signal_queue(signal.SIGHUP)}
     write_image(tmp_path / "pstree.img", task(pid))
-    write_image(tmp_path / f"core-{pid}.img", thread(call, call % word, start + offset, tc=handled))
+    write_image(tmp_path / f"core-{pid}.img", thread(call, call % word, start + offset))
+    write_image(tmp_path / "core-1.img", CoreEntry())  # a zombie
     forget_finished_calls(str(tmp_path), pid)
-    interrupt_calls(str(tmp_path), {})
-    regs = read(tmp_path / f"core-{pid}.img")[0].thread_info.gpregs
-    assert (regs.ax, regs.ip - start) == (expected[0] % word, expected[1])
-
-
-@pytest.mark.parametrize(
-    ("call", "flags", "fails"), [(0, 0, True), (0, 0x10000000, False), (7, 0x10000000, True), (57, 0, False)]
-)
-def test_a_handler_interrupts_a_call(tmp_path: Path, call: int, flags: int, fails: bool) -> None:
-    process = {"sigactions": [{"sigaction": 0x1000, "flags": flags}]}
-    write_image(tmp_path / "pstree.img", task(7), task(8, 7))
-    write_image(tmp_path / "core-7.img", thread(call, call, 998, tc=process))
-    write_image(tmp_path / "core-8.img", CoreEntry(tc=process))
-    interrupt_calls(str(tmp_path), {7: {signal.SIGHUP}, 8: {signal.SIGHUP}})
-    expected = thread(-4, call, 1000, tc=process) if fails else thread(call, call, 998, tc=process)
-    assert read(tmp_path / "core-7.img") == [expected]
-    assert read(tmp_path / "core-8.img") == [CoreEntry(tc=process)], "a zombie gets no registers"
+    assert repeated_calls(tmp_path) == ({pid: (call, start)} if is_repeated else {})
 
 
 @pytest.mark.parametrize(
