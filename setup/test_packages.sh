@@ -11,6 +11,7 @@ install_optional "the tests" "
 /bin/dash=dash
 /usr/bin/node=nodejs
 /usr/lib*/libc.a:/usr/lib/*/libc.a=libc6-dev
+/usr/bin/musl-gcc=musl-tools
 /usr/bin/script=bsdutils
 /usr/bin/tmux=tmux
 /usr/bin/strace=strace

@@ -23,6 +23,7 @@ from migrated.core.syscall_rules import (
     HOOK_MARK,
     HOOK_PAGE_OFFSET,
     INT,
+    LARGE_FILE,
     OWN_CODE,
     PASS_MARK,
     ByArgument,
@@ -33,6 +34,7 @@ from migrated.core.syscall_rules import (
 )
 from migrated.core.syscall_table import (
     LOOKUPS,
+    OPEN_FLAGS,
     RECALL,
     STATS_OPTION,
     TABLE,
@@ -55,7 +57,7 @@ _IDS_MAX: Final = 200
 _PASSED_IF_INJECTED: Final = (
     "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd timer_create prctl arch_prctl exit "
     "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo "
-    "execve socketpair setrlimit"
+    "execve socketpair setrlimit chdir"
 )
 """The calls that PASS_MARK lets pass.  A guest can set the mark too, so none may reach beyond the jail's namespaces."""
 _PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction openat2"
@@ -180,6 +182,9 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
         code = _compile(entries(number)[1], options)
         if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
             code = (*_intercept_own_code(), *code)
+            if number in OPEN_FLAGS:
+                flags_at, flag = _ARGUMENTS_AT + 8 * OPEN_FLAGS[number], _Instruction(_AND, LARGE_FILE)
+                code = (*_if_equal(flags_at, LARGE_FILE, _INTERCEPTED, flag), *code)
         if not runs or runs[-1][1] != code:
             runs.append((number, code))
     runs.append((max(TABLE) + 1, _compile(RECALL, options)))

@@ -31,6 +31,8 @@ OFFSET_QUESTION: Final = 0xC008_6F4D
 OWN_CODE: Final = (range(1), range(0x5555, 0x6600))
 """The upper halves of the addresses at which Linux loads a program, but no library: one that has a fixed address, and
 one that is position independent and has a loader.  Source: ELF_ET_DYN_BASE, with up to 32 random bits."""
+LARGE_FILE: Final = 0o100000
+"""O_LARGEFILE, which means nothing on x86-64.  musl and rustix set it in every open, and glibc in none."""
 SCRATCH_MARK: Final = 0xEF4D_6F73
 """The descriptor argument of an injected mmap(2) of anonymous memory, whose sixth argument cannot be PASS_MARK."""
 
@@ -118,3 +120,8 @@ def verdicts(rule: Rule) -> set[Verdict]:
 def is_intercepted(verdict: Verdict) -> bool:
     """Whether the guest shim must see a call with this verdict."""
     return verdict not in (Works.ANYWHERE, Works.AT_HOME)
+
+
+def is_own_code(address: int) -> bool:
+    """Whether this address is in OWN_CODE."""
+    return any(address >> 32 in part for part in OWN_CODE)

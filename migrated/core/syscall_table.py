@@ -24,6 +24,8 @@ PRIVILEGED_PID: Final = MARKER_PID + 2
 """With getsid(2) of this PID, a guest asks to come home because its new program would gain privileges there."""
 NO_EXEC_PID: Final = MARKER_PID + 3
 """The same for a new program that has loaded code from a mount that is noexec at home."""
+STATIC_PIE_PID: Final = MARKER_PID + 4
+"""The same for a new program whose lookups would not be examined."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 
@@ -93,6 +95,7 @@ _GETSID: Final = ByArgument(
         (SEMAPHORE_PID,): EMULATED,
         (PRIVILEGED_PID,): Recall(Cause.SYSTEM_CALL, "start a program that gains privileges"),
         (NO_EXEC_PID,): Recall(Cause.SYSTEM_CALL, "load code from a noexec mount"),
+        (STATIC_PIE_PID,): Recall(Cause.SYSTEM_CALL, "start a static PIE whose system calls cannot be followed"),
     },
     _self_or_tree(0),
 )
@@ -732,6 +735,9 @@ def entry_for(number: int) -> tuple[str, Rule]:
     return TABLE.get(number, (f"system call {number}", RECALL))
 
 
-LOOKUPS: Final = numbers_of("execve openat newfstatat readlinkat faccessat statx faccessat2")
-"""execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
-they come from OWN_CODE, which in Go makes all system calls."""
+PLAIN_LOOKUPS: Final = numbers_of("execve open stat lstat readlink access chdir")
+LOOKUPS: Final = (*PLAIN_LOOKUPS, *numbers_of("openat newfstatat readlinkat faccessat statx faccessat2"))
+"""The calls that look up a path; after the plain ones, those that begin at a directory.  With STATS_OPTION they are
+also intercepted whenever they come from OWN_CODE, which in Go makes all system calls."""
+OPEN_FLAGS: Final = dict(zip(numbers_of("open openat"), (1, 2), strict=True))
+"""The argument that has the flags of an open.  With STATS_OPTION, one with LARGE_FILE is intercepted from any code."""

@@ -21,7 +21,7 @@ from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import STATS_OPTION
 from migrated.guest.covers.cluster_mount import ClusterMount
-from migrated.guest.covers.examined_lookups import HomeNeed, OwnStat, examine, is_examined, is_question
+from migrated.guest.covers.examined_lookups import HomeNeed, StatNeed, examine, is_examined, is_question
 from migrated.guest.covers.kernel_mounts import KernelMounts
 from migrated.guest.covers.process_stat import StatCover
 from migrated.guest.covers.recall_mount import RecallMount
@@ -50,7 +50,10 @@ class GuestCalls:
         self._hpc = RecallMount(partial(self.recalls.enter_mount, cause=Cause.HPC_TREE))
         self._mfs = ClusterMount(lambda cause: partial(self.recalls.enter_mount, cause=cause))
         self._kernel = KernelMounts(self._enter_kernel_mount)
-        self._stats: dict[int, StatCover] = {}
+        self._stats: dict[tuple[int, int], StatCover] = {}
+        """By PID in the jail and start time."""
+        self._has_begun = False
+        """Until then, the callers are CRIU's."""
         self._covering = asyncio.Lock()
         self._lookups: set[asyncio.Task[None]] = set()
 
@@ -74,6 +77,7 @@ class GuestCalls:
 
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs."""
+        self._has_begun = True
         if self._listener >= 0:
             self.recalls.begin(self._listener, self._guest.jail.pids)
 
@@ -137,9 +141,9 @@ class GuestCalls:
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
         spec = self._guest.jail.spec
-        need = await asyncio.to_thread(examine, call, spec.pid, spec.start_ticks)
-        if isinstance(need, OwnStat):
-            need = await self._cover_stat(need)
+        need = await asyncio.to_thread(examine, call, spec.pid, spec.start_ticks) if self._has_begun else None
+        if isinstance(need, StatNeed):
+            need = await self._cover_stat(need.own_pid, call.tid)
         if self._listener < 0:
             return  # the jail has ended
         rule = self._guest.call_table(call.number)[1]
@@ -151,21 +155,22 @@ class GuestCalls:
         else:
             answer(self._listener, call, None)
 
-    async def _cover_stat(self, process: OwnStat) -> HomeNeed | None:
+    async def _cover_stat(self, own_pid: int, caller: int) -> HomeNeed | None:
+        start_ticks = self._guest.jail.spec.start_ticks
         async with self._covering:
-            for ended in self._stats.keys() - self._guest.jail.spec.start_ticks.keys():
+            for ended in self._stats.keys() - start_ticks.items():
                 self._stats.pop(ended).close()
-            if process.own_pid not in self._guest.jail.spec.start_ticks:
+            if own_pid not in start_ticks or self._listener < 0:
                 return None
-            if process.own_pid not in self._stats and self._listener >= 0:
-                start_ticks = self._guest.jail.spec.start_ticks[process.own_pid]
-                cover = StatCover(self._enter_kernel_mount, process.pid, start_ticks, self._correct_stat)
-                self._stats[process.own_pid] = cover
+            if (process := (own_pid, start_ticks[own_pid])) not in self._stats:
+                pid = self._guest.descendants.host_pids.get(own_pid) or self._guest.jail.host_pids().get(own_pid, 0)
+                self._stats[process] = cover = StatCover(self._enter_kernel_mount, pid, process[1], self._correct_stat)
                 try:
-                    await cover.cover_for(process.own_pid)
-                except OSError:
-                    self._stats.pop(process.own_pid).close()
-                    return HomeNeed(f"use {stat_path(process.own_pid)}")
+                    await cover.cover_for(own_pid, caller)
+                except OSError as error:
+                    self._stats.pop(process).close()
+                    if not isinstance(error, FileNotFoundError):  # otherwise it has been reaped
+                        return HomeNeed(f"use {stat_path(own_pid)}")
         return None
 
     def _correct_stat(self, pid: int, fields: list[str]) -> None:

@@ -61,6 +61,10 @@ class Why(Catalog):
         "and the code of {library} is not known",
         _START_THERE,
     )
+    STATIC_PIE = (
+        "it is a static PIE that is very large or written in Go, so its use of /proc cannot be followed on a host",
+        _START_THERE,
+    )
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE
     NETWORK_FILTER = (
         "confined by a network filter on its cgroup {group}",

@@ -7,11 +7,12 @@ descriptor.  On the way, the files in which /proc would describe the jail are co
 
 A move also changes the start time of a process and the inode numbers of its sockets.  Programs that look after
 processes by their PIDs keep those numbers to know them again, so they need home before they read one.  Only the
-start time that a process has at home can be shown to it here: see process_stat.py.  A process may list its own
+start time of a process that has a deputy can be shown here: see process_stat.py.  A process may list its own
 descriptors, as monitors do to count them, and needs home only to read the link of a socket.
 
 The hooks in a C library (resources/identity/) ask only after a result that leaves a doubt: see QUESTION_FLAGS.  Of a
 program that makes its system calls itself, as one of Go does, each lookup is examined: see `syscall_table.LOOKUPS`.
+So is each open of musl, which the hooks do not reach.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.fuse_root import KERNEL_DIRECTORY
-from migrated.core.syscall_rules import OWN_CODE, QUESTION_FLAGS
-from migrated.core.syscall_table import LOOKUPS, TABLE
+from migrated.core.syscall_rules import LARGE_FILE, QUESTION_FLAGS, is_own_code
+from migrated.core.syscall_table import LOOKUPS, OPEN_FLAGS, PLAIN_LOOKUPS, TABLE
 from migrated.jail.path_walk import AT_FDCWD, Unresolved, open_descriptor, open_path, user_of
 from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES
@@ -57,10 +58,9 @@ class HomeNeed(NamedTuple):
     missing: str = ""
 
 
-class OwnStat(NamedTuple):
-    """A process opens its own /proc/PID/stat, which is to be covered first.  Its PIDs here and in the jail."""
+class StatNeed(NamedTuple):
+    """A process opens /proc/PID/stat, which is to be covered first.  `own_pid`: that PID, as the jail knows it."""
 
-    pid: int
     own_pid: int
 
 
@@ -81,10 +81,12 @@ def is_question(call: InterceptedCall) -> bool:
 
 def is_examined(call: InterceptedCall) -> bool:
     """Whether this call is for `examine`."""
-    return is_question(call) or (call.number in LOOKUPS and any(call.address >> 32 in part for part in OWN_CODE))
+    if call.number in OPEN_FLAGS and call.integer(OPEN_FLAGS[call.number]) & LARGE_FILE:
+        return True
+    return is_question(call) or (call.number in LOOKUPS and is_own_code(call.address))
 
 
-def examine(call: InterceptedCall, root: int, originals: Container[int]) -> HomeNeed | OwnStat | None:
+def examine(call: InterceptedCall, root: int, originals: Container[int]) -> HomeNeed | StatNeed | None:
     """What the call needs; None if it may run here.  `originals`: the guest's PIDs that home has.  May block."""
     try:
         lookup = _decode(call)
@@ -101,13 +103,15 @@ def examine(call: InterceptedCall, root: int, originals: Container[int]) -> Home
 def _decode(call: InterceptedCall) -> _Lookup:
     name = TABLE[call.integer(2) if is_question(call) else call.number][0]
     verb, directory, address, flags = name.removesuffix("at"), call.integer(0), call.words[1], 0
-    if verb == "open":
-        flags = call.integer(4 if is_question(call) else 2)
-    elif verb == "readlink":
-        flags = os.O_NOFOLLOW
-    elif name == "execve" and not is_question(call):
+    if call.number in PLAIN_LOOKUPS:
         directory, address = AT_FDCWD, call.words[0]
-    elif name in _AT_FLAGS and not is_question(call) and call.integer(_AT_FLAGS[name]) & _AT_SYMLINK_NOFOLLOW:
+    if verb == "open":
+        flags = call.integer(4 if is_question(call) else OPEN_FLAGS[call.number])
+    elif (
+        verb == "readlink"
+        or (name == "lstat" and not is_question(call))
+        or (name in _AT_FLAGS and not is_question(call) and call.integer(_AT_FLAGS[name]) & _AT_SYMLINK_NOFOLLOW)
+    ):
         flags = os.O_NOFOLLOW
     return _Lookup(call.tid, verb, directory, read_path_argument(call.tid, address), flags)
 
@@ -131,14 +135,14 @@ def _examine(lookup: _Lookup) -> HomeNeed | None:
         return _walk(lookup, start, served, opened)
 
 
-def _need_of_numbers(lookup: _Lookup, originals: Container[int]) -> HomeNeed | OwnStat | None:
+def _need_of_numbers(lookup: _Lookup, originals: Container[int]) -> HomeNeed | StatNeed | None:
     """For the open of a file with numbers that a move changes."""
     if lookup.verb != "open" or not (found := _WITH_NUMBERS.fullmatch(lookup.path)):
         return None
     status = read_status(lookup.tid)
     own = own_id(status, "NStgid")
-    if found[2] == b"stat" and found[1] in (b"self", b"%d" % own) and own in originals:
-        return OwnStat(int(status["Tgid"]), own)
+    if found[2] == b"stat" and (pid := own if found[1] == b"self" else int(found[1])) in originals:
+        return StatNeed(pid)
     if found.groups() == (b"%d" % own, b"fd"):
         return None
     if found[1] == b"self":

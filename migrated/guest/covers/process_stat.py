@@ -1,6 +1,6 @@
 """Covers a guest's /proc/PID/stat, in which the host's kernel has another start time than home's, and fewer CPU ticks.
 
-Programs know a process again by its PID and start time.  Few read the file, so it is covered when its process first
+Programs know a process again by its PID and start time.  Few read the file, so it is covered when a guest first
 opens it (examined_lookups.py).  The kernel removes the mount when the process is reaped.  Source: proc_pid_stat(5).
 """
 
@@ -32,15 +32,15 @@ class StatCover(HomePaths):
         self._pid, self._start_ticks, self._correct = pid, start_ticks, correct
         self._real: io.FileIO | io.BytesIO = io.BytesIO()
 
-    async def cover_for(self, own_pid: int) -> None:
-        """Mount it in the process's jail, where that has the PID `own_pid`.  Raises OSError."""
+    async def cover_for(self, own_pid: int, caller: int) -> None:
+        """Mount it in the jail of the thread `caller`, where the process has the PID `own_pid`.  Raises OSError."""
         mount = self.prepare(path := Path(stat_path(own_pid)))
 
         def open_and_mount() -> None:
             self._real = io.FileIO(path)
             mount()
 
-        await in_jail(self._pid, open_and_mount)
+        await in_jail(caller, open_and_mount)
 
     def close(self) -> None:
         """Stop serving it.  Idempotent."""

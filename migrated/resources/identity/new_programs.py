@@ -23,7 +23,7 @@ from migrated.ptrace.seize import release_all
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, PatientTracee, Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.identity.call_hooks import install_hooks, update_table
-from migrated.resources.identity.privileged_programs import forbidden_code, gains_privileges, start_again_at_home
+from migrated.resources.identity.privileged_programs import forbidden_code, start_again_at_home, why_at_home
 
 _log = logging.getLogger(__name__)
 SET_TID_ADDRESS: Final = 218
@@ -53,8 +53,8 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
             mappings = read_layout(call.tid)
             if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
                 forbidden = forbidden_code(mappings, identities.no_exec)
-                if forbidden or gains_privileges(call.tid):
-                    start_again_at_home(tracee, mappings, forbidden)
+                if why := why_at_home(call.tid, forbidden):
+                    start_again_at_home(tracee, mappings, forbidden, why)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
             cover_new_program(call.tid)

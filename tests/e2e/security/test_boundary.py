@@ -31,6 +31,14 @@ install -m 666 /dev/null /read-only/file; mknod -m 666 /read-only/zero c 1 5; mo
 mkdir /later; mount -t tmpfs none /later"""
 LINKS = "ln -sfn {terminal} /tmp/terminal-{pid}; ln -sfn /proc/{pid} /tmp/process-{pid}"
 HOLDER = "import os; print('ready', os.ttyname(os.openpty()[1]), sep='\\n', flush=True); input()"
+SPAWNS = """public class Spawns {
+    public static void main(String[] arguments) throws Exception {
+        System.out.println("ready");
+        for (var input = new java.util.Scanner(System.in); input.hasNextLine(); )
+            System.out.println(new ProcessBuilder(input.nextLine()).start().waitFor());
+    }
+}
+"""
 NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 
 
@@ -278,8 +286,22 @@ def test_a_process_finds_the_start_time_of_its_child_unchanged(home):
         before = ask(process, start_of % "child")
         migrate(home, process, 2)
         assert ask(process, start_of % "child") == before
-        assert "because it was about to use /proc/" in why_it_came(home, process)
+        ask(process, "(later := os.posix_spawn('/usr/bin/true', ['true'], {}))")
+        ask(process, "os.waitid(os.P_PID, later, os.WEXITED | os.WNOWAIT)")
+        away = ask(process, start_of % "later")
+        assert ask(process, IS_IN_JAIL) == "True"
+        migrate(home, process, "home")
+        assert (ask(process, start_of % "child"), ask(process, start_of % "later")) == (before, away)
         ask(process, "os.kill(child, 9)")
+
+
+@pytest.mark.needs("javac")
+def test_java_starts_processes_away(home):
+    home.path_of("/tmp/Spawns.java").write_text(SPAWNS)
+    with start(home, "java", "/tmp/Spawns.java", user="om") as process:
+        migrate(home, process, 2)
+        assert [ask(process, program) for program in ("true", "false") * 10] == ["0", "1"] * 10
+        assert where(home, process) == 2
 
 
 def test_a_recall_for_a_child_that_inspects_processes_names_its_program(home):

@@ -109,6 +109,8 @@ def test_a_lookup_in_a_program_s_own_code_is_intercepted(stats: bool) -> None:
     for of_library in (0x1555_0000_0000, 0x2AAA_AAAA_B000, 0x6FFF_0000_0000):
         assert verdict(program, OPENAT, address=of_library) == ALLOW
     assert (verdict(program, OPENAT), verdict(program, WRITE, address=0x40_1000)) == (ALLOW, ALLOW)
+    of_musl = verdict(program, OPEN, more=(0o100000,)), verdict(program, OPENAT, more=(0, 0o100000))
+    assert set(of_musl) == {NOTIFY if stats else ALLOW}
 
 
 @pytest.mark.needs("cc")
@@ -145,7 +147,7 @@ def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
     not_into_guests = {Call.CLONE, Call.CLONE3, Call.VFORK, Call.EXECVEAT, Call.SCHED_SETSCHEDULER}
     not_into_guests |= {Call.SOCKET, Call.CONNECT, Call.SETPGID, Call.SETSID}
-    of_the_spawner = {STAT, SENDMSG, EXECVE, *numbers_of("setrlimit")}
+    of_the_spawner = {STAT, SENDMSG, EXECVE, *numbers_of("setrlimit chdir")}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
     assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner
     assert passed_with(PASS_MARK ^ 1) == passed_with(PASS_MARK ^ 1 << 40) == set()
@@ -222,6 +224,8 @@ def test_the_filter_agrees_with_the_table(data, stats):
         wanted = (
             NOTIFY if is_intercepted(decide(intercepting_forks(entry_for)(number)[1], words, own, options)) else ALLOW
         )
+        if stats and number in (OPEN, OPENAT) and words[1 if number == OPEN else 2] & 0o100000:
+            wanted = NOTIFY
         assert verdict(program, number, words[0], more=tuple(words[1:])) == wanted, number
 
 

@@ -1,0 +1,86 @@
+"""A program with musl, or one that makes its own system calls, finds in /proc what it finds at home."""
+
+import subprocess
+
+import pytest
+
+from omprotocol.errors import MosixError
+from tests.e2e.conftest import PROGRAMS, ask, migrate, start
+from tests.e2e.recalls.test_recall import where, why_it_came
+from tests.support.tiers import slow
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+IN_GO = 'package main\nimport "os"\nfunc main() { os.Stdout.WriteString("ready\\n"); os.Stdin.Read(make([]byte, 1)) }\n'
+
+
+def built(home, *command):
+    name = "/tmp/lock-owner" + "".join(command)
+    if not home.path_of(name).exists():
+        subprocess.run([*command, "-o", home.path_of(name), PROGRAMS / "lock_owner.c"], check=True)
+    return name
+
+
+@pytest.mark.needs("musl-gcc")
+@pytest.mark.parametrize(
+    ("options", "question"),
+    [
+        ("", "open /proc/{other}/comm"),
+        ("", "openat /proc/{other}/comm"),
+        slow("", "list /proc"),
+        slow("-static", "open /proc/{other}/comm"),
+        ("-static -DLARGE", "stat /proc/{other}"),
+        slow("-static -DLARGE", "access /proc/{other}"),
+    ],
+)
+def test_a_program_with_musl_finds_the_processes_of_home(home, options, question):
+    program = built(home, "musl-gcc", *options.split())
+    with start(home, program, user="om") as other, start(home, program, user="om") as process:
+        question = question.format(other=other.pid)
+        expected = ask(process, question)
+        migrate(home, process, 2)
+        assert (ask(process, question), expected[-1]) == (expected, ".")
+        assert "because it was about to use /proc" in why_it_came(home, process)
+
+
+@pytest.mark.needs("musl-gcc")
+def test_a_program_with_musl_keeps_its_start_time_and_stays_away(home):
+    def answers():
+        texts = (ask(process, f"open /proc/{name}") for name in ("thread-self/mounts", "4000000/comm"))
+        return ask(process, "open /proc/self/stat").split()[21], *texts
+
+    with start(home, built(home, "musl-gcc"), user="om") as process:
+        expected = answers()
+        migrate(home, process, 2)
+        assert (answers(), where(home, process)) == (expected, 2)
+
+
+def large_pie(home):
+    return built(home, "gcc", "-static-pie", "-DLARGE")
+
+
+def pie_of_go(home):
+    (source := home.path_of("/tmp/pie.go")).write_text(IN_GO)
+    options = ["-buildmode=pie", "-ldflags=-s -linkmode=external -extldflags=-static-pie"]
+    subprocess.run(["go", "build", *options, "-o", source.with_suffix(""), source], check=True)
+    return "/tmp/pie"
+
+
+@pytest.mark.needs("libc.a")
+@pytest.mark.parametrize(
+    "build", [large_pie, pytest.param(pie_of_go, marks=[pytest.mark.slow, pytest.mark.needs("go")])]
+)
+def test_a_static_pie_without_hooks_runs_only_at_home(home, build):
+    program = build(home)
+    with start(home, program, user="om") as process, pytest.raises(MosixError, match="it is a static PIE"):
+        migrate(home, process, 2)
+    with start(home, "sh", "-c", f"echo ready; read line; exec {program}", user="om") as shell:
+        migrate(home, shell, 2)
+        assert ask(shell, "go on") == "ready"
+        assert "because it was about to start a static PIE" in why_it_came(home, shell)
+
+
+@pytest.mark.needs("libc.a")
+def test_a_small_static_pie_moves(home):
+    with start(home, built(home, "gcc", "-static-pie"), user="om") as process:
+        migrate(home, process, 2)
+        assert (ask(process, "stat /tmp"), where(home, process)) == (".", 2)
