@@ -27,7 +27,7 @@ class Cause(enum.StrEnum):
     PRECAUTION = "precaution"
     """The call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"
-    """Of a placed job only."""
+    """No call waits."""
     WORKERS = "workers"
     """Of a placed job only.  No call waits."""
     NO_PID = "no-pid"

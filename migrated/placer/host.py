@@ -32,6 +32,7 @@ from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.mount_watch import MountWatch
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.job_files import JobFiles
@@ -43,7 +44,6 @@ from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import FileFence
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.lock_router import LockRouter
-from migrated.placer.mount_watch import MountWatch
 from migrated.registry.table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
@@ -67,6 +67,8 @@ _log = logging.getLogger(__name__)
 IDLE_S: Final = 60.0
 COMPILER_IDLE_S: Final = 900.0
 """A compiler jail waits so long for the next build, which then finds its programs and headers cached."""
+_KEEPS_FILES_S: Final = 0.5
+"""For how long after its last job the file server keeps files open, and so their file systems busy."""
 _BUILD_TIMEOUT_S: Final = scaled(30.0)
 _RECOVERIES_TIMEOUT_S, _RECOVERIES_POLL_S = scaled(600.0), 0.25
 _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
@@ -211,6 +213,8 @@ class StandingHost:
             self._end("no sign of life")
         elif not self._jobs and (now() > self._used_at + idle_s or not self.takes_jobs):
             self._end("it is idle")
+        elif not self._jobs and now() > self._used_at + _KEEPS_FILES_S:
+            self._order.idle()
 
     def shut_out(self, request: ShutOutRequest) -> None:
         """End the link if the request names this host."""

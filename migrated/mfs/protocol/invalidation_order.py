@@ -24,7 +24,7 @@ from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, re
 from migrated.mfs.protocol.sequence import Counts, Order
 
 _NUMBER: Final = struct.Struct("=Q")
-_WATCH_FD, _IS_UNSETTLED, _IS_RESTING, _IS_READING = range(4)
+_WATCH_FD, _IS_UNSETTLED, _IS_RESTING, _IS_READING, _IS_IDLE = range(5)
 
 
 def stale_pages(node_id: int) -> bytes:
@@ -94,7 +94,7 @@ class InvalidationOrder(Order):
 
         The server must be a standing one. It compares what inotify does not cover with the file system.
         """
-        self._shared[_IS_RESTING] = False
+        self._shared[_IS_RESTING] = self._shared[_IS_IDLE] = False
         self._checks.begins(1)
         self.begins(1)
         os.eventfd_write(self.asked, 1)
@@ -107,6 +107,16 @@ class InvalidationOrder(Order):
         """Whether `rest` has been called since the last `check_everything`."""
         return bool(self._shared[_IS_RESTING])
 
+    def idle(self) -> None:
+        """In the shim: no job has been there for a while, so a standing server is to close its files."""
+        if not self._shared[_IS_IDLE]:
+            self._shared[_IS_IDLE] = True
+            os.eventfd_write(self.asked, 1)
+
+    def is_idle(self) -> bool:
+        """Whether `idle` has been called since the last `check_everything`."""
+        return bool(self._shared[_IS_IDLE])
+
     def close(self) -> None:
         """In the shim: close the descriptors. Idempotent."""
         for fd in {self.asked, self.changed, self._watch_fd} - {-1}:
@@ -114,7 +124,7 @@ class InvalidationOrder(Order):
         self.asked = self.changed = self._watch_fd = self._shared[_WATCH_FD] = -1
 
     def watches(self, fd: int) -> None:
-        """Publish the server's inotify descriptor. This and the following methods run in the server."""
+        """Publish the descriptor of the server's events. This and the following methods run in the server."""
         self._shared[_WATCH_FD] = fd
 
     def set_reading(self, *, is_reading: bool) -> None:

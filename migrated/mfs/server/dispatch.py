@@ -54,6 +54,7 @@ from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_operations import CompilerOperations
+from migrated.mfs.server.standing.idle_files import IdleFiles
 from migrated.mfs.server.undo.fence import FENCED, FileFence, job_of
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
@@ -126,6 +127,7 @@ class ServedConnection:
         self._has_revealed = False
         self._operations = _OPERATIONS
         self._compilers: CompilerOperations | None = None
+        self._idle = None if session.standing_leases is None else IdleFiles(session, session.standing_leases)
 
     @property
     def full(self) -> bool:
@@ -264,6 +266,9 @@ class ServedConnection:
             self._compilers.close_ended()
         if self._undo is not None:
             self._undo.poll()
+        if self._idle is not None and watch is not None and watch.order is not None:
+            handles = None if self._compilers is None else self._compilers.handles
+            self._idle.follow(handles, is_idle=watch.order.is_idle())
         if watch is not None:
             watch.poll_leases()
         late = bytearray(self.session.attr_leases.poll(time.monotonic()) if watch is None else watch.take())

@@ -81,6 +81,11 @@ class NodeTable:
         """Whether the descriptor limit is reached, so that a bulk request should open no more nodes."""
         return len(self._open) >= self.max_fds
 
+    @property
+    def descriptors(self) -> int:
+        """How many nodes are open."""
+        return len(self._open)
+
     def get(self, number: int) -> Inode:
         """Return the node with this id, reopening it if it is closed.
 
@@ -346,6 +351,25 @@ class NodeTable:
             return before - len(self._open)
         finally:
             self._making_room = False
+
+    def shut_outside(self, mount_id: int) -> list[Inode]:
+        """Close the nodes of all other mounts as far as possible, and return them. Each comes before its directory."""
+        depths = {}
+        for node in self._open.values():
+            with contextlib.suppress(OSError):  # its file system has failed, or its path is too long
+                if mount_id_at(node.fd) != mount_id:
+                    depths[node] = os.readlink(b"%d" % node.fd).count(b"/")
+        nodes = sorted(depths, key=depths.__getitem__, reverse=True)
+        for node in nodes:
+            if node.fd >= 0:
+                self._shut(node)
+        return nodes
+
+    def shut_inherited(self, but: Collection[Inode]) -> None:
+        """Close for good the nodes of `inherit` that have no handles."""
+        for node in [one for one in self._open.values() if one.is_inherited and not (one.handles or one in but)]:
+            os.close(self._open.pop(node.id).fd)
+            node.fd = -1
 
     def _is_known(self, key: Key, parent: Inode, name: bytes) -> bool:
         return self._node_for(key, parent, name) is not None or (parent.id, name) in self._closed_names

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import socket
@@ -9,9 +10,11 @@ from collections.abc import Iterator
 from functools import partial
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.recall import Cause
 from migrated.images.ghost_files import ghost_directories, ghost_inodes
 from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
+from migrated.mfs.server.mount_watch import MountWatch
 from migrated.mfs.server.open_fd_access import Use, served_files, uses_of
 from migrated.probe.file_users import mapped_files
 from migrated.probe.mounts import kinds_of_mounts
@@ -31,6 +34,7 @@ from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Dumped, Prepare
+from migrated.wire.recall_messages import RecallWanted
 
 
 class HomeFiles(HomeSide):
@@ -76,12 +80,27 @@ class HomeFiles(HomeSide):
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
-        with self._written.serving(session) as channel:
+        with self._written.serving(session) as channel, self._following_mounts(session):
             yield FileServerPart(partial(self._for_server, channel), [channel])
         for directory in reversed(self._ghosts.pop(session, [])):
             # Only an interrupted restore leaves one behind.  Act as the user: another node may have chosen the path.
             with contextlib.suppress(OSError), acting_as(self.home.user):
                 os.rmdir(directory)
+
+    @contextlib.contextmanager
+    def _following_mounts(self, session: Session) -> Iterator[None]:
+        def follow() -> None:
+            with contextlib.suppress(OSError):  # the server has ended, and so will the session
+                if mounts.take_change() and mounts.has_missed_any(session.server):
+                    self.home.recalls.put_nowait((session.link, RecallWanted(Cause.MOUNTS, self.home.pid), now()))
+
+        loop = asyncio.get_running_loop()
+        with contextlib.closing(MountWatch()) as mounts:
+            loop.add_reader(mounts, follow)
+            try:
+                yield
+            finally:
+                loop.remove_reader(mounts)
 
     def _for_server(self, channel: socket.socket) -> FileServerArguments:
         return {"common": self._files.for_server(), "kernel_files": self._kernel.for_server(), "closed_files": channel}

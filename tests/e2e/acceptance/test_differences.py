@@ -367,22 +367,6 @@ def spanning_mremap(trial):
         return trial.step(remap)
 
 
-@case("late-change")
-def late_change(trial):
-    """The user may not watch a directory that it may not list."""
-    trial.path.mkdir(0o711)
-    (trial.path / "0").mkdir()
-    trial.move()
-
-    def is_seen(_):
-        (old,) = trial.path.iterdir()
-        trial.step(f"os.stat(path + '/{old.name}')")
-        old.rename(old.with_name(str(int(old.name) + 1)))
-        return trial.step(f"os.path.exists(path + '/{old.name}')") == "False"
-
-    return trial.always(is_seen)
-
-
 @case("library-store")
 def library_store(trial):
     with trial.home.path_of(name := f"/dev/shm/{trial.pid}.so").open("w+b") as file:

@@ -53,3 +53,38 @@ def test_a_job_that_has_both_mounts_open_stays(home: Node, top: str) -> None:
         assert "It keeps running where it is. " in refused.stderr
         ask(job, "os.close(other)")
         migrate(home, job, 2)
+
+
+def test_a_moved_job_sees_each_mount_and_unmount_at_once(home: Node) -> None:
+    point = home.run(["mktemp", "-d"], user="om").stdout.strip()
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        migrate(home, job, 2)
+        for _ in range(5):
+            assert ask(job, f"os.listdir('{point}')") == "[]"
+            home.run(["sh", "-ec", f"mount -t tmpfs none {point}; touch {point}/above"])
+            assert ask(job, f"os.listdir('{point}')") == "['above']"
+            home.run(["umount", "--lazy", point])
+        assert ask(job, IS_AWAY) == "True"
+
+
+def test_a_mount_that_does_not_propagate_recalls_a_moved_job(home: Node) -> None:
+    point = home.run(["mktemp", "-d"], user="om").stdout.strip()
+    home.run(["sh", "-ec", f"mount -t tmpfs none {point}; mount --make-private {point}; mkdir {point}/in"])
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        migrate(home, job, 2)
+        home.run(["sh", "-ec", f"mount -t tmpfs none {point}/in; touch {point}/in/new"])
+        home.wait_for(lambda: ask(job, IS_AWAY) == "False", "the recall")
+        assert ask(job, f"os.listdir('{point}/in')") == "['new']"
+    home.run(["umount", "--lazy", "--recursive", point])
+
+
+def test_a_new_name_in_a_directory_that_cannot_be_listed_is_seen_at_once(home: Node) -> None:
+    top = home.run(["mktemp", "-d"]).stdout.strip()
+    home.path_of(top).chmod(0o711)
+    home.path_of(f"{top}/0").mkdir()
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        migrate(home, job, 2)
+        for number in range(20):
+            assert ask(job, exists := f"os.path.exists('{top}/{number}')") == "True"
+            home.path_of(f"{top}/{number}").rename(home.path_of(f"{top}/{number + 1}"))
+            assert ask(job, exists) == "False"

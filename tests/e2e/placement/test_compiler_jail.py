@@ -175,6 +175,29 @@ def test_jobs_in_two_mounts_of_a_directory_keep_their_parents(lab: PlacedLab, pr
         lab.home.run(["umount", "-l", f"{top}/two/lib"])
 
 
+def test_an_idle_jail_keeps_no_file_system_busy_and_sees_what_has_changed(lab: PlacedLab, project: Project) -> None:
+    def is_in_use() -> bool:
+        links = (one for pid in servers for one in lab.home.path_of(f"/proc/{pid}/fd").iterdir())
+        return any(one.stat().st_dev == (project.directory / "disk").stat().st_dev for one in links)
+
+    def compile_with(word: str) -> None:
+        project.sh(f"""rm -rf disk/in; mkdir disk/in; echo '#define A "{word}"' > disk/in/a.h""")
+        lab.home.wait_for(lambda: project.sh("find disk/in/a.h ! -newerct '-4 seconds'"), "an old ctime")
+        for _ in range(3):
+            log = project.sh(f"mosrun -2 gcc -v -Idisk/in {FLAGS} main.c >disk/log 2>&1; cat disk/log")
+            assert "/run/openmosix/compilers/tmp/cc" in log
+            assert f"{word}b".encode() in (project.directory / "main.o").read_bytes()
+        lab.home.wait_for(lambda: not is_in_use(), "the close of its files")
+
+    point, servers = f"/var/tmp/{project.directory.name}/disk", processes_named(lab.home, "om-files")
+    project.sh("mkdir disk")
+    for words in (["first", "other"], ["third"]):
+        lab.home.run(["mount", "-t", "tmpfs", "none", point])
+        for word in words:
+            compile_with(word)
+        lab.home.run(["umount", point])
+
+
 def test_a_lock_recalls_the_job(lab: PlacedLab, project: Project) -> None:
     project.before_assembling(f"{WHERE}; flock -n lock true && echo locked")
     with project.start() as job:

@@ -140,6 +140,19 @@ def test_a_running_job_sees_a_mount_and_a_new_one_the_unmount(home: Node) -> Non
     assert shell(home, f'away "ls {point}; {WHERE}"') == "below\naway\n"
 
 
+def test_a_file_system_can_be_unmounted_while_the_jail_stands(home: Node) -> None:
+    point, servers = new_directory(home), None
+    for word in ("old", "new"):
+        home.run(["mount", "-t", "tmpfs", "none", point])
+        home.run(["sh", "-ec", f"mkdir -p a/b; echo {word} > a/b/file"], user=USER, directory=point)
+        home.wait_for(lambda: home.run(["find", f"{point}/a/b/file", "!", "-newerct", "-3 seconds"]).stdout, "age")
+        command = f'cd {point}/a; away "cat b/file b/file; ls b; {WHERE}" > log; cat log'
+        assert [shell(home, command) for _ in range(3)] == [f"{word}\n{word}\nfile\naway\n"] * 3
+        servers = servers or processes_named(home, "om-files")
+        home.wait_for(lambda: not home.run(["umount", point], check=False).returncode, "the unmount", timeout_s=30)
+        assert processes_named(home, "om-files") == servers != []
+
+
 def test_a_mount_that_does_not_propagate_recalls_the_jobs(home: Node) -> None:
     point = new_directory(home)
     with placed_shell(home) as process:

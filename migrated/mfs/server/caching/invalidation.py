@@ -1,9 +1,8 @@
 """Invalidates the host kernel's cache when files change at home.
 
 inotify watches the directories and files that the guest uses. A change produces an invalidation only if the kernel may
-still have the entry cached and the guest did not make the change itself. In a directory that the user may not read, a
-change of a name shows when the cache times out. The host caches nothing of a directory for which no watch is left, or
-which other machines can change.
+still have the entry cached and the guest did not make the change itself. The host caches nothing of a directory that
+the user may not read, for which no watch is left, or which other machines can change.
 """
 
 from __future__ import annotations
@@ -30,6 +29,7 @@ from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, vers
 from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.file_watches import FileWatches
+from migrated.mfs.server.caching.mount_changes import MountChanges
 from migrated.mfs.server.caching.refresh import refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
@@ -54,6 +54,7 @@ class Invalidator:
 
     def __init__(self, believed_s: float, promises: Leases) -> None:
         self.fd = inotify_instance()
+        self._mounts: MountChanges | None = None
         self._cache_s = believed_s
         self._attr_leases = promises
         self._standing = promises if isinstance(promises, StandingLeases) else None
@@ -85,14 +86,16 @@ class Invalidator:
 
     def close(self) -> None:
         """Close the inotify descriptor."""
+        if self._mounts is not None:
+            self._mounts.close()
         os.close(self.fd)
         if self._standing is not None and self._standing.reported is not None:
             self._standing.reported.close()
 
     def keep(self, order: InvalidationOrder) -> None:
         """From now on, keep the home shim's messages from overtaking invalidations."""
-        self.order = order
-        order.watches(self.fd)
+        self.order, self._mounts = order, MountChanges(self.fd)
+        order.watches(self._mounts.fd)
         if isinstance(order, SearchingOrder):
             self.data_files = DataFiles(order.mapped, order)
         if self._standing is not None:
@@ -246,6 +249,8 @@ class Invalidator:
         lost: set[tuple[int, bytes]] = set()
         if self.order is not None:
             self.order.takes_events()
+        for name in () if self._mounts is None else self._mounts.take():
+            is_amended |= self._expire_mount_point(name)
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
             if (file := self._files.node_of(number)) is not None:
@@ -298,6 +303,14 @@ class Invalidator:
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 
+    def _expire_mount_point(self, name: bytes) -> bool:
+        """Expire this name in every directory. Returns whether a directory lease has been amended."""
+        for directory in self._watched:
+            if (node_id := self._node_of(directory, name)) is not None and node_id != MISSING:
+                self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
+        leases = self.dir_leases
+        return bool(name and leases and sum(leases.handle_event(number, 0, name) for number in leases.given))
+
     def _handle_file_event(self, file: Inode, mask: int, stale: set[int], *, is_own: bool) -> None:
         """Most of these repeat an event of the file's directory."""
         leases = self._standing
@@ -324,6 +337,8 @@ class Invalidator:
                 leases.lost_events()
         elif (directory := self._directories.pop(number, None)) is not None:
             del self._watched[directory]
+            if (node := self._attr_leases.nodes.known(directory)) is not None and node.fd < 0:
+                self._attr_leases.nodes.removed(node)  # another directory may get its numbers
             if leases is not None:
                 leases.uncover(directory)
                 leases.lost_events()
@@ -440,12 +455,11 @@ class Invalidator:
                 raise OSError(errno.ENOSPC, f"it watches {MAX_DIRECTORIES} directories")
             number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)
         except OSError as error:
-            if is_shortage(error):  # otherwise the user may not read it
-                if not self._has_warned:
-                    self._has_warned = True
-                    _log.warning("mfs.no_watch_left", extra={"why": error.strerror, "watches": len(self._directories)})
-                self._lacking.add(directory.id)
-                self._add_invalidations(invalidate_attributes(directory.id))
+            if is_shortage(error) and not self._has_warned:  # otherwise the user may not read it
+                self._has_warned = True
+                _log.warning("mfs.no_watch_left", extra={"why": error.strerror, "watches": len(self._directories)})
+            self._lacking.add(directory.id)
+            self._add_invalidations(invalidate_attributes(directory.id))
             return
         self._directories[number], self._watched[directory.id] = directory.id, number
 

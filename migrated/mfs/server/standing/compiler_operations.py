@@ -66,7 +66,7 @@ class CompilerOperations:
         session.standing_leases.serve_compilers()
         session.has_no_opens, session.tags_devices, session.standing_opens = True, False, None
         self._session = session
-        self._handles = CompilerHandles(session)
+        self._handles = self.handles = CompilerHandles(session)
         self._caching = CompilerCaching(session, session.standing_leases, self._handles, undo)
         self.operations: dict[int, FuseOperation] = {
             **{opcode: operation for opcode, operation in usual.items() if opcode not in _NEVER_AGAIN},

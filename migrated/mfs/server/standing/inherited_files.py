@@ -138,6 +138,10 @@ class ServedInheritance:
         """The description of this node, whose descriptor the caller then owns. None if it has been taken."""
         return self._unopened.pop(node, None)
 
+    def close_ended(self) -> None:
+        """Close the files of the jobs that have ended. The host's kernel forgets their nodes only much later."""
+        self._nodes.shut_inherited(but=set(self._by_number.values()))
+
     def _add(self, number: int, description: _Inherited) -> None:
         try:
             node = self._by_number[number] = self._nodes.inherit(description.fd)

@@ -87,6 +87,8 @@ class StandingLeases:
     def __init__(self, nodes: NodeTable, period_s: float, long_s: int) -> None:
         self.expiry = NameExpiry(nodes)
         self.is_resting: Callable[[], bool] = lambda: False
+        self.is_paused = False
+        """Whether the periodic checks are left out."""
         self.on_change: Callable[[Key | None], None] = lambda key: None
         """Is given each file that may have changed or lost a name; None for all that were below a directory."""
         self.mapped: MappedForWriting | None = None
@@ -260,11 +262,11 @@ class StandingLeases:
     def wait_s(self, now: float) -> float | None:
         """Seconds until `poll` has a check to run; None if nothing is cached."""
         is_any_cached = self._names or self._missing or now < self._root_until_s
-        return max(0.0, self._due_s() - now) if is_any_cached else None
+        return max(0.0, self._due_s() - now) if is_any_cached and not self.is_paused else None
 
     def poll(self, now: float) -> bytes:
         """Run a check if one is due, and return the invalidations to send."""
-        if now >= self._due_s():
+        if now >= self._due_s() and not self.is_paused:
             self.check(now)
         return self.take()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.placer.mount_watch import MountWatch
+from migrated.mfs.server.mount_watch import MountWatch
 from tests.support.mfs_lab import HOME, in_lab
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]

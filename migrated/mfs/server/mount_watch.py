@@ -3,7 +3,7 @@
 The server has its own copy of the mounts.  Changes propagate to it only below shared mounts, as all are under systemd.
 A change of a mount's flags never does, and `mount --bind -o ro` sets them afterwards.
 
-If a change has not reached the server, the jobs of its host are recalled and the link is replaced.
+If a change has not reached the server, its jobs are recalled, and a standing link is replaced.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from migrated.linux.procfs import open_own_mountinfo, read_mounts
 from migrated.mfs.server.export import HIDDEN_TYPES
 
 _HOSTS_OWN = ("/proc/", "/sys/")
+_IGNORED_TYPES = HIDDEN_TYPES | {"nsfs"}
+"""Snaps and containers keep their namespaces on private mounts."""
 _FLAGS = frozenset({"ro", "noexec"})
 
 
@@ -47,6 +49,6 @@ class MountWatch:
 
 
 def _exported(task: int | str) -> set[tuple[str, int, str, frozenset[str]]]:
-    mounts = (one for one in read_mounts(task) if one.kind not in HIDDEN_TYPES)
+    mounts = (one for one in read_mounts(task) if one.kind not in _IGNORED_TYPES)
     served = (one for one in mounts if not one.point.startswith(_HOSTS_OWN))
     return {(one.point, one.device, one.root, _FLAGS.intersection(one.options)) for one in served}
