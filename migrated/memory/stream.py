@@ -8,9 +8,9 @@ A record is a length (4 bytes) followed by a payload encrypted with AES-128-OCB,
 The payload holds the contents of some address ranges ("runs"), a table of these runs (address, length), their count and
 the PID.  A record without runs ends a round or, with the highest PID, the stream, which is incomplete without it.
 
-A *page offer* is a record with the highest bit of its PID set.  In place of the contents it has their authentication
-tag, and the PID of a sibling on the receiving node.  The receiver answers at once, with one encrypted byte, whether
-that sibling has the same contents at these addresses.  If not, an ordinary record follows.
+A *page offer* is a record with the highest bit of its PID set.  In place of the contents it has their GMAC, and the
+PID of a sibling on the receiving node.  The receiver answers at once, with one encrypted byte, whether that sibling has
+the same contents at these addresses.  If not, an ordinary record follows.
 
 In a record with the second highest bit of its PID set, the contents are compressed (compression.py).
 
@@ -40,7 +40,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, AESOCB3
 
 from migrated.core.page_runs import Run, size_of
 from migrated.core.x86 import PAGE_BYTES
@@ -126,7 +126,8 @@ class PageSink(Protocol):
 def load_algorithms() -> None:
     """Have OpenSSL load what a page stream needs, as it would for the first one."""
     key = hmac.digest(b"", b"", "sha256")[:_KEY_BYTES]
-    AESOCB3(key).encrypt(bytes(12), b"", None)
+    for cipher in (AESOCB3, AESGCM):
+        cipher(key).encrypt(bytes(12), b"", None)
 
 
 class PageStream:
@@ -279,7 +280,8 @@ class _Connection:
         self._written_at_s = time.monotonic()
         self._cipher = AESOCB3(key)
         self._nonces = (number.to_bytes(12, "big") for number in itertools.count())
-        self._offer_nonces = (number.to_bytes(12, "big") for number in itertools.count(1 << 95))
+        self._offer_cipher = AESGCM(hmac.digest(key, b"offers", "sha256")[:_KEY_BYTES])
+        self._offer_nonces = (number.to_bytes(12, "big") for number in itertools.count())
         self._plain, self._encrypted = buffer(_BUFFER_BYTES), buffer(_BUFFER_BYTES)
         opened.settimeout(None)  # the kernel's timeouts instead, which let MSG_WAITALL take a record in one call
         for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
@@ -329,8 +331,8 @@ class _Connection:
         return is_equal
 
     def _tag_of(self, contents: memoryview) -> bytes:
-        """Offers have nonces of their own, so that the tag can be computed before its record."""
-        return self._cipher.encrypt(next(self._offer_nonces), b"", contents)
+        """Not by OCB, for which OpenSSL takes associated data one block at a time."""
+        return self._offer_cipher.encrypt(next(self._offer_nonces), b"", contents)
 
     def _write_record(self, plain: memoryview, at: int, pid: int, runs: Sequence[Run]) -> None:
         """`plain` has the first `at` bytes of the payload, and room for the rest."""

@@ -150,3 +150,34 @@ def test_batches_keep_order_and_fit() -> None:
         address for batch in cut for address, _ in batch
     )
     assert all(sum(length for _, length in batch) <= RECORD_BYTES and len(batch) <= 1024 for batch in cut)
+
+
+@pytest.mark.parametrize("is_swapped", [False, True])
+def test_an_offer_is_taken_only_from_a_sibling_with_the_same_contents(is_swapped: bool) -> None:
+    """Swapped pages have the same sum, which is all that the tag of an OCB encryption would cover."""
+    first, second = os.urandom(PAGE), os.urandom(PAGE)
+    memory, received = Memory(first + second), []
+
+    class Collecting(OwnMemory):
+        def write(self, pid, runs, data):
+            received.append(bytes(data))
+
+    def read_sibling(sibling, runs, into):
+        into[:] = second + first if is_swapped else first + second
+        return True
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        ThreadPoolExecutor(1) as thread,
+        PageStream("secret", "test") as sender,
+        PageStream("secret", "test") as receiver,
+        ProcessMemory(os.getpid()) as own,
+    ):
+        sender.connect(*listener.getsockname())
+        receiver.accept(listener)
+        receiving = thread.submit(receiver.receive, Collecting(), read_sibling)
+        sender.send([Part(1, own, [(memory.address, 2 * PAGE)], sibling=2)])
+        sender.finish()
+        receiving.result()
+    assert received == [first + second]
+    assert (sender.carried_bytes > PAGE) == is_swapped
