@@ -11,16 +11,15 @@ FILLING_CPU_S = 0.5
 
 
 class QueuedTasks(msgspec.Struct, frozen=True, gc=False):
-    """For how long the tasks that a pool has been given will occupy it at its present pace."""
+    """The CPU time that each worker here needs yet for the tasks that its pool has been given."""
 
     left_s: float
     are_all: bool  # it got all its tasks at its start, so that no further ones are expected
 
 
 class QueueReading(NamedTuple):
-    """`written_bytes`: by the pool's main process, to any file.  `worker_cpu_s`: of any one worker."""
+    """`written_bytes`: by the pool's main process, to any file.  `worker_cpu_s`: the most that a worker has used."""
 
-    at: float
     unread_bytes: int
     written_bytes: int
     worker_cpu_s: float
@@ -42,7 +41,8 @@ class PoolQueue:
             return None
         first, changed = self._first, self._changed
         # The tasks in progress are expected to take as long again.
-        left_s = reading.unread_bytes * (changed.at - first.at) / taken_bytes + reading.at - changed.at
+        left_s = max(0.0, reading.worker_cpu_s - changed.worker_cpu_s)
+        left_s += reading.unread_bytes * max(0.0, changed.worker_cpu_s - first.worker_cpu_s) / taken_bytes
         return QueuedTasks(left_s, first.worker_cpu_s < FILLING_CPU_S and reading.written_bytes == first.written_bytes)
 
     def _taken_bytes(self, reading: QueueReading) -> int:

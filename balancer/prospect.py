@@ -105,8 +105,8 @@ class Prospect:
         process, own, limits = self._process, self._view.own, self._view.limits
         left_s, queued_s = process.cpu_s, 0.0
         if (queued := process.queued) is not None:
-            queued_s = queued.left_s
-            left_s = max(0.0 if queued.are_all else left_s, queued_s * self._share * own.speed)
+            queued_s = queued.left_s / self._share
+            left_s = max(0.0 if queued.are_all else left_s, queued.left_s * own.speed)
         life_s = max(limits.least_life_s, left_s)
         lasting = min(life_s, lasting_s(process, own, limits))
         if self._widens_job:

@@ -202,8 +202,11 @@ class ProcessFactsOfHere:
         self._pool_tasks.keep_only(busy)
         for pid, size in self._pool_tasks.pool_sizes().items():
             busy[pid].pool_workers = size
-        for pid, queued in self._pool_queues.look(self._pool_tasks.wide_pools(self._sampler.processes), now).items():
-            busy[pid].queued = queued
+        pools = self._pool_tasks.wide_pools(self._sampler.processes)
+        for main, queued in self._pool_queues.look(pools, now).items():
+            # Until all workers have taken a further task, the queue seems to last longer than it will.
+            for worker in (busy[one.pid] for one in pools[main]):
+                worker.queued = queued if worker.pool_workers == len(pools[main]) else None
         self._add_asked(found := list(samples.values()))
         return found
 

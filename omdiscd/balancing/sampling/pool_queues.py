@@ -32,27 +32,27 @@ class PoolQueues:
         self._known: dict[int, PoolQueue] = {}
 
     def look(self, pools: Mapping[int, Sequence[Seen]], now: float) -> dict[int, QueuedTasks]:
-        """Take the busy workers of each pool, and forget the other pools.  Returns the estimates by worker."""
+        """Take the busy workers of each pool, and forget the other pools.  Returns the estimates that there are."""
         self._known = {main: queue for main, queue in self._known.items() if main in pools}
         found: dict[int, QueuedTasks] = {}
         for main, workers in pools.items():
             worker = max(workers, key=lambda one: one.cpu_s)
             if worker.rss_bytes < LARGE_BYTES or self._reader.is_behind(now):
                 continue
-            started = self._reader.start(now, partial(_read, main, worker, now))  # it waits for the pipe's lock
+            started = self._reader.start(now, partial(_read, main, worker))  # it waits for the pipe's lock
             reading = started.result() if started.done() else None
             if reading and (queued := self._known.setdefault(main, PoolQueue(reading)).estimate(reading)):
-                found |= {one.pid: queued for one in workers}
+                found[main] = queued
         return found
 
 
-def _read(main: int, worker: Seen, now: float) -> QueueReading | None:
+def _read(main: int, worker: Seen) -> QueueReading | None:
     with contextlib.suppress(OSError, ProcessVanished):  # one of the two has ended, or has closed a pipe
         written_bytes = io_counters(main)[1]
         pipes = [one for one in read_descriptors(worker.pid) if one.fd and one.kind == "pipe"]
         writable = {one.inode for one in pipes if one.access != os.O_RDONLY}
         unread = max((_unread_bytes(worker.pid, one.fd) for one in pipes if one.inode not in writable), default=0)
-        return QueueReading(now, unread, written_bytes, worker.cpu_s)
+        return QueueReading(unread, written_bytes, worker.cpu_s)
     return None
 
 

@@ -180,6 +180,21 @@ def test_one_of_two_jobs_with_children_moves_once_and_as_a_whole(small: Cluster,
         assert (move["to_node"], 1 + len(_status(home, move["pid"]).members)) == (2, members)
 
 
+@pytest.mark.slow
+def test_a_large_worker_leaves_early_if_many_tasks_are_waiting(small: Cluster) -> None:
+    home = small.nodes[1]
+    shutil.copy(shapes_job.__file__, home.path_of("/tmp"))
+    command = ["mosrun", "--wide", PYTHON, "shapes_job.py", "large-parent", "400"]
+    with closing(home.popen(command, user="om", directory="/tmp")) as job:
+        home.wait_for(lambda: ask_daemon(home, "moves")["nodes"]["1"]["moves"], "a move", SPREAD_S)
+        decisions = load_dump(home.run(["mosctl", "--json", "decisions"]).stdout.encode())
+        job.kill()
+    first = next(one for one in decisions if isinstance(one.choice, MoveTo))
+    (worker,) = (one for one in first.view.processes if one.pid == first.choice.pid)
+    assert worker.queued is not None
+    assert worker.cpu_s < 1.0 < 10.0 < worker.queued.left_s
+
+
 @pytest.mark.parametrize("shell", ["dash", pytest.param("bash", marks=pytest.mark.slow)])
 def test_a_script_leaves_for_each_pipeline_and_starts_its_next_command_at_home(small: Cluster, shell: str) -> None:
     home = small.nodes[1]

@@ -46,6 +46,7 @@ def test_the_waiting_tasks_are_counted_and_left_in_the_queue(tmp_path: Path) -> 
         for _ in range(4):
             os.write(pool.stdin.fileno(), b"x")
             pool.stdout.readline()
-        queued = queues.look({pool.pid: [worker]}, 2.0)[pid]
+        worker.cpu_s += 2.0
+        queued = queues.look({pool.pid: [worker]}, 1.0)[pool.pid]
         pool.communicate(b"x" * 17)
     assert (queued.left_s, queued.are_all, pool.returncode) == (pytest.approx(8.0), True, 0)

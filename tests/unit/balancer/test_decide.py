@@ -117,12 +117,12 @@ def test_a_worker_that_would_take_over_tasks_of_its_siblings_moves_sooner(
     ("cpu_s", "queued", "peer_load", "moves"),
     [
         (0.3, None, 0.0, False),
-        (0.3, QueuedTasks(30.0, True), 0.0, True),
-        (0.3, QueuedTasks(30.0, False), 0.0, True),
-        (0.3, QueuedTasks(30.0, True), 1.0, False),
-        (0.3, QueuedTasks(5.0, True), 0.0, False),
-        (1.8, QueuedTasks(1.0, True), 0.0, False),
-        (1.8, QueuedTasks(1.0, False), 0.0, True),
+        (0.3, QueuedTasks(7.5, True), 0.0, True),
+        (0.3, QueuedTasks(7.5, False), 0.0, True),
+        (0.3, QueuedTasks(7.5, True), 1.0, False),
+        (0.3, QueuedTasks(1.25, True), 0.0, False),
+        (1.8, QueuedTasks(0.25, True), 0.0, False),
+        (1.8, QueuedTasks(0.25, False), 0.0, True),
     ],
 )
 def test_a_large_worker_moves_by_the_tasks_in_its_queue(
