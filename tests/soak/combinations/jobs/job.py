@@ -154,7 +154,7 @@ class RunningJob(Work):
     def differences(self) -> list[str]:
         with tempfile.TemporaryDirectory() as copy:  # SQLite cannot follow a path into a node
             for name in ("workers", "shared"):
-                shutil.copytree(self.top / name, Path(copy, name), symlinks=True)
+                shutil.copytree(self.top / name, Path(copy, name), symlinks=True, ignore=_fifos)
             found = TASKS[self._plan.task].found(Path(copy))
         copied = [line for path in self.top.glob(f"workers/*/{COPY}") for line in _unpacked(path)]
         outcome = Outcome(
@@ -186,6 +186,10 @@ class RunningJob(Work):
         self._kill()
         self._process.close()
         shutil.rmtree(self._in_tmp)
+
+
+def _fifos(directory: str, names: list[str]) -> list[str]:
+    return [name for name in names if Path(directory, name).is_fifo()]
 
 
 def _unpacked(path: Path) -> list[str]:

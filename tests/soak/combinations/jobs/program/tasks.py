@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
-from . import turns
+from . import partners, turns
 from .tools import TOOLS, passing, preparing
 
 _TABLE, _LOCK, _DATABASE = "shared/table", "shared/lock", "shared/items.db"
@@ -194,6 +194,18 @@ def _taking_turns(locked: Callable[[], contextlib.AbstractContextManager[object]
     return Task(take, found, prepare, (turns.DESCRIPTOR,), needs_fork)
 
 
+def _with_partner(do: Callable[[Path, bytes], object], prepare: Callable[[], None], *descriptors: int) -> Task:
+    return Task(do, functools.partial(lines_of, partners.ROWS), prepare, descriptors)
+
+
+def _at_terminal(have_typed: Callable[[bytes], None], *descriptors: int) -> Task:
+    def ask(_: Path, line: bytes) -> None:
+        with _flock_of_another_file(None):
+            have_typed(line)
+
+    return _with_partner(ask, partners.open_terminal, *descriptors)
+
+
 def _under_pid_lock(_: Path, line: bytes) -> None:
     subprocess.run(["sh", "-c", _PID_LOCKED, "-", line.decode().rstrip("\n")], check=True)
 
@@ -287,5 +299,9 @@ TASKS = {
     "turns-by-flock": _taking_turns(functools.partial(_flock_of_another_file, None)),
     "turns-by-file": _taking_turns(functools.partial(_lock_file, None)),
     "turns-by-semaphore": _taking_turns(_semaphore, needs_fork=True),
+    "printed-first": _with_partner(partners.print_then_write, partners.open_pipe, partners.DESCRIPTOR),
+    "typed-input": _at_terminal(partners.have_typed, partners.DESCRIPTOR),
+    "dev-tty": _at_terminal(partners.have_typed_by_name),
+    "watch-folder": _with_partner(partners.drop_file, partners.watch_folder),
     **{name: Task(passing(tool, _write_own_file), prepare=preparing(tool)) for name, tool in TOOLS.items()},
 }

@@ -1,0 +1,136 @@
+"""Tasks in which a worker deals with a partner at home: the reader of its output, a typist, or a watcher of files.
+
+Whatever is not as it should be is said on the standard error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import functools
+import os
+import signal
+import struct
+import sys
+import termios
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+DESCRIPTOR, ROWS = 9, "shared/rows"
+_DROPPED, _QUESTION = Path("shared/dropped"), b"type "
+_IN_CLOSE_WRITE, _PR_SET_PDEATHSIG = 8, 1
+_EVENT = struct.Struct("=12xI")
+_heard = bytearray()
+
+
+def _say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+def _add_row(line: bytes) -> None:
+    with open(ROWS, "ab") as rows:
+        rows.write(line)
+
+
+def _start_partner(serve: Callable[[int], None], fd: int) -> None:
+    """It alone keeps `fd`, and ends with the job."""
+    if not os.fork():
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        serve(fd)
+    os.close(fd)
+
+
+def open_pipe() -> None:
+    """This process keeps the read end open, and never reads."""
+    Path(ROWS).touch()
+    os.dup2(writer := os.pipe()[1], DESCRIPTOR)
+    os.close(writer)
+
+
+@functools.cache
+def _read_end() -> int:
+    return os.open(f"/proc/self/fd/{DESCRIPTOR}", os.O_RDONLY | os.O_NONBLOCK)
+
+
+def print_then_write(own: Path, line: bytes) -> None:
+    """The worker at home checks that each row has been printed before, and once."""
+    os.write(DESCRIPTOR, line)
+    _add_row(line)
+    if own.name == "home":
+        rows = Path(ROWS).read_bytes().splitlines()
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                _heard.extend(os.read(_read_end(), 1 << 16))
+        printed = bytes(_heard).splitlines()
+        if wrong := [row for row in rows if printed.count(row) != 1]:
+            _say(f"rows that were not printed once before: {wrong}")
+
+
+def open_terminal() -> None:
+    """It becomes the job's controlling terminal.  Its typist types what a worker asks for."""
+    master, slave = os.openpty()
+    modes = termios.tcgetattr(slave)
+    modes[1] &= ~termios.OPOST
+    modes[3] &= ~termios.ECHO
+    termios.tcsetattr(slave, termios.TCSANOW, modes)
+    _start_partner(_type_answers, master)
+    if os.getsid(0) != os.getpid():
+        os.setsid()
+    fcntl.ioctl(slave, termios.TIOCSCTTY, 0)
+    os.dup2(slave, DESCRIPTOR)
+    os.close(slave)
+
+
+def _type_answers(master: int) -> None:
+    with open(master, "rb") as screen:
+        for line in screen:
+            if line.startswith(_QUESTION):  # openMosix prints its notices there too
+                os.write(master, line.removeprefix(_QUESTION))
+
+
+def have_typed(line: bytes, terminal: int = DESCRIPTOR) -> None:
+    """Call it under a lock."""
+    os.write(terminal, _QUESTION + line)
+    while (typed := os.read(terminal, 4096)) != line:
+        _say(f"{typed!r} was typed instead of {line!r}")
+        if not typed:
+            sys.exit(1)
+    _add_row(typed)
+
+
+def have_typed_by_name(line: bytes) -> None:
+    with open("/dev/tty", "r+b", buffering=0) as terminal:
+        have_typed(line, terminal.fileno())
+
+
+def watch_folder() -> None:
+    """The watcher takes each file that is closed there."""
+    _DROPPED.mkdir()
+    libc = ctypes.CDLL(None)
+    if libc.inotify_add_watch(events := libc.inotify_init(), bytes(_DROPPED), _IN_CLOSE_WRITE) < 0:
+        sys.exit("the folder cannot be watched")
+    _start_partner(_take_files, events)
+
+
+def _take_files(fd: int) -> None:
+    with open(fd, "rb") as events:
+        while True:
+            (length,) = _EVENT.unpack(events.read(_EVENT.size))
+            path = _DROPPED / os.fsdecode(events.read(length).rstrip(b"\0"))
+            if path.exists() and (line := path.read_bytes()).endswith(b"\n"):
+                _add_row(line)
+                path.unlink()
+            else:
+                _say(f"{path} was closed too early, or twice")
+
+
+def drop_file(_: Path, line: bytes) -> None:
+    with open(path := _DROPPED / line.decode().strip(), "wb", buffering=0) as file:
+        file.write(line[:1])
+        time.sleep(0.1)  # so that events find it half written
+        file.write(line[1:])
+    while path.exists():
+        time.sleep(0.05)
