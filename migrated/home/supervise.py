@@ -32,6 +32,7 @@ from migrated.home.successor import promote_proxy_child
 from migrated.linux.clock import now
 from migrated.probe.status import state_of
 from migrated.relay.messages import Broken, Closed, EndOfInput
+from migrated.resources.interface.home import Session
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BodyContinued,
@@ -39,6 +40,7 @@ from migrated.wire.messages import (
     BodyStopped,
     DescendantGone,
     DescendantStopped,
+    Message,
     Orphaned,
     Signal,
 )
@@ -87,7 +89,7 @@ class Supervisor:
         self._signals()
         assert self._home.session is not None
         self._home.originals.descendants.watch(
-            self._home.session.link.post, self._note_sigcont, self._home.originals.channel, self._signals
+            partial(self._forward, self._home.session), self._note_sigcont, self._home.originals.channel, self._signals
         )
         try:
             await self._until_over(dispatcher)
@@ -211,7 +213,7 @@ class Supervisor:
                     turn = self._note_sigcont(True)
                 elif forwarded.signo in _TERMINAL_STOPS:
                     self._stopped_by_group = True
-                session.link.post(Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
+                self._forward(session, Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
         self._signal_remote_children(but=signal.SIGCONT if has_continued else 0)
         if channel.ended:
             self._loop.remove_reader(channel.fileno())
@@ -220,7 +222,11 @@ class Supervisor:
         for message in self._home.remote_children.signals():
             if self._home.session is not None and message.signo != but:
                 self._home.job_control.before_continue()
-                self._home.session.link.post(message)
+                self._forward(self._home.session, message)
+
+    def _forward(self, session: Session, message: Message) -> None:
+        self._home.relays.send_announced()
+        session.link.post(message)
 
     def _note_sigcont(self, itself: bool) -> int:
         """Prepare to forward a SIGCONT to the root (`itself`) or to a descendant.

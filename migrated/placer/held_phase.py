@@ -154,6 +154,7 @@ class HeldSupervisor:
         if not self._home.job_control.intercept(forwarded):
             for_group = forwarded.is_from_key or (code == _SI_KERNEL and signo in (signal.SIGHUP, signal.SIGCONT))
             info = b"" if signo == signal.SIGSTOP else info
+            self._home.relays.send_announced()
             self._session.link.post(Signal(signo, info, group=for_group))
             if is_witnessed and code <= 0:  # second, or the root could see a child end before it has the signal
                 self._session.link.post(Signal(signo, info, pid=REMOTE_CHILDREN))

@@ -1,21 +1,25 @@
 """Finds the other processes that hold a tree's pipes, to tell whether they read from them too or write packets.
 
-Reads the descriptors of every process on this machine, which takes milliseconds: use it only right before a move.
+Reads the descriptors of every process on this machine, which takes milliseconds: use it sparingly.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+import signal
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import stat_cached
+from migrated.probe.blocked_reads import wanted_bytes
 from migrated.probe.fds import open_flags
-from migrated.probe.other_holders import descriptors_elsewhere
+from migrated.probe.maps import read_status
+from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.tree import PIPES, Survey
 
 OtherEnds = list[tuple[int, int]]
 """The PID and open flags of each descriptor outside the tree."""
+_FAULTS = sum(1 << signo - 1 for signo in (signal.SIGILL, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV))
 
 
 def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
@@ -39,8 +43,19 @@ def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
     return flags
 
 
-def ends_elsewhere(pids: set[int], link: str) -> Iterator[int]:
-    """The open flags of each descriptor with this link in /proc, apart from those of `pids`."""
-    for _, (pid, number) in descriptors_elsewhere(pids, {link}):
-        with contextlib.suppress(OSError):  # closed meanwhile
-            yield open_flags(pid, number)
+def is_only_awaited(pids: set[int], link: str) -> bool:
+    """Whether all who hold this pipe, apart from `pids`, are readers that can do nothing until it has data.
+
+    Such a reader is blocked in a read of it, with no second thread, and no handler that could end the wait.
+    """
+    try:
+        return all(_only_awaits(pid, number) for _, (pid, number) in descriptors_elsewhere(pids, {link}))
+    except (OSError, ProcessGone):  # a holder that has just closed it has not been waiting
+        return False
+
+
+def _only_awaits(pid: int, number: int) -> bool:
+    status = read_status(pid)
+    if open_flags(pid, number) & os.O_ACCMODE or status["Threads"] != "1" or int(status["SigCgt"], 16) & ~_FAULTS:
+        return False
+    return wanted_bytes(pid, identity(f"/proc/{pid}/fd/{number}"), with_polls=False) > 0

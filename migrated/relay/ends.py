@@ -99,6 +99,12 @@ class Source:
         while not (self._paused or self.ended) and self._in_flight < most_bytes and self._read_once():
             pass
 
+    def send_announced(self) -> None:
+        """Send what is waiting, ahead of a message that may announce it.  Exceeds the window by a bounded amount."""
+        most_bytes = self._window_bytes + BULK_WINDOW_BYTES
+        while not (self._paused or self.ended) and self._in_flight < most_bytes and self._read_once():
+            pass
+
     def hang_up(self) -> None:
         """The destination has no reader left: stop reading."""
         self.close()

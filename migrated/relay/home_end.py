@@ -59,7 +59,6 @@ class HomeRelay:
     is_closed: bool = False
     listener: int = -1
     is_captured: bool = field(default=False, init=False)
-    shows_delay: bool | None = field(default=None, init=False)
     _copied: bytes = b""
     _readers: set[int] = field(default_factory=set)
     _writers: set[int] = field(default_factory=set)

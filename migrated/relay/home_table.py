@@ -9,14 +9,15 @@ at home yet.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import os
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 
 from migrated.core.recovery.treatment import Treatment
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fd_kinds import DescriptorKind
-from migrated.probe.pipe_peers import OtherEnds, ends_elsewhere, flags_elsewhere
+from migrated.probe.pipe_peers import OtherEnds, flags_elsewhere, is_only_awaited
 from migrated.probe.tree import Survey
 from migrated.relay import treatments
 from migrated.relay.ends import WIDE_PIPE_BYTES, Post, Sink
@@ -34,6 +35,7 @@ from migrated.relay.messages import (
     TerminalInputFlushed,
     TerminalInputUnread,
 )
+from migrated.relay.packet_ends import PacketSink
 from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.socket_ends import SocketSource
 from migrated.wire.message_link import MessageLink
@@ -124,8 +126,10 @@ class HomeRelays:
             case InputWanted() | PeekedInputRead() | TerminalInputUnread() | TerminalInputFlushed():
                 relay = self.find(message.relay)
                 if relay is not None and isinstance(relay.source, OnDemand):
-                    is_polling = isinstance(message, InputWanted) and (message.is_polling or relay.is_listener)
-                    if is_polling and relay.must_not_read_ahead and self.request_recall():
+                    may_leave_input = isinstance(message, InputWanted) and (
+                        message.is_polling or message.has_handlers or relay.is_listener
+                    )
+                    if may_leave_input and relay.must_not_read_ahead and self.request_recall():
                         relay.source.put_off()
                     else:
                         relay.source.handle_reply(message)
@@ -193,21 +197,35 @@ class HomeRelays:
             self._confirming.cancel()
 
     def shows_delay(self, number: int) -> bool:
-        """Whether late output of this relay would show: others write to its pipe too, or its reader does not wait.
+        """Whether a process could notice that output of this relay is late.  If not, that lasts until it gets some.
 
-        The first call for a relay may read the descriptors of every process.
+        May read the descriptors of every process.
         """
         if (relay := self.find(number)) is None:
             return False
-        if relay.shows_delay is None:
-            ends = ends_elsewhere({os.getpid(), *relay.numbers}, relay.descriptor.target)
-            relay.shows_delay = any(flags & (os.O_ACCMODE | os.O_NONBLOCK) for flags in ends)
-        return relay.shows_delay
+        if relay.packets or not isinstance(relay.sink, PacketSink) or not relay.sink.is_written:
+            return True
+        return not is_only_awaited({os.getpid(), *relay.numbers}, relay.descriptor.target)
+
+    @contextlib.contextmanager
+    def at_once(self, numbers: Container[int]) -> Iterator[None]:
+        """The output for these pipes is written when this context ends, and no reader finds only a part of it."""
+        with contextlib.ExitStack() as stack:
+            for relay in self.relays:
+                if relay.number in numbers and isinstance(relay.sink, PacketSink):
+                    stack.enter_context(relay.sink.at_once())
+            yield
 
     def widen(self, most_bytes: float = math.inf) -> bool:
         """Write all queued output now, enlarging the pipes as needed.  Returns False if some of it does not fit."""
         fitted = [relay.sink.widen(most_bytes) for relay in self.relays if relay.sink is not None]
         return all(fitted)
+
+    def send_announced(self) -> None:
+        """Call this before a signal or a semaphore passes a turn to the body: send the input that came before it."""
+        for relay in list(self.relays):
+            if relay.source is not None and not relay.is_listener:
+                relay.source.send_announced()
 
     def pause_input(self) -> None:
         """Read nothing more at home until `resume_input`."""

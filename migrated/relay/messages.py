@@ -17,11 +17,15 @@ class InputAvailable(Message, tag="InputWaits"):
 
 
 class InputWanted(Message, tag="InputWanted"):
-    """From the host: a process waits to read up to `count` bytes.  `is_polling`: it may read fewer, or none."""
+    """From the host: a process waits to read up to `count` bytes.  `is_polling`: it may read fewer, or none.
+
+    `has_handlers`: a signal can end its read before the data has arrived.
+    """
 
     relay: int
     count: int
     is_polling: bool = False
+    has_handlers: bool = False
 
 
 class InputPeeked(Message, tag="InputShown"):

@@ -23,6 +23,11 @@ _HARMLESS_SIGNALS: Final = sum(
 """Ctrl-C, which every interpreter catches; faults, which interrupt no call; and glibc's own, which have SA_RESTART."""
 
 
+def catches_signals(status: Mapping[str, str]) -> bool:
+    """Whether a handler can interrupt the calls of the process that has these fields in /proc/PID/status."""
+    return bool(int(status["SigCgt"], 16) & ~_HARMLESS_SIGNALS)
+
+
 class NeedlessCalls:
     """Counts them for one guest."""
 
@@ -38,7 +43,7 @@ class NeedlessCalls:
         if now() > self._period_ends_s:
             self._calls, self._period_ends_s = 0, now() + _PERIOD_S
         self._calls += 1
-        if self._calls <= _CALLS_MAX and not int(status["SigCgt"], 16) & ~_HARMLESS_SIGNALS:
+        if self._calls <= _CALLS_MAX and not catches_signals(status):
             return False
         self._precaution_ends_s = min(self._precaution_ends_s, now() + _PRECAUTION_S)
         return now() < self._precaution_ends_s

@@ -6,14 +6,18 @@ by page keeps it atomic among other writers at home, as pipe(7) requires.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
+import math
 import os
+from collections import deque
+from collections.abc import Iterator
 from select import PIPE_BUF
 
 from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Sink, Source
 from migrated.relay.packet_framing import HEAD_BYTES, framed, framed_pieces, unframed
-from migrated.relay.reopen import read_nonblocking, size_of
+from migrated.relay.reopen import read_nonblocking, resize, size_of
 
 _PAGES = 16
 """Pages per read: the default capacity of a pipe."""
@@ -48,6 +52,33 @@ class PacketSource(Source):
 
 class PacketSink(Sink):
     """A Sink that writes each frame atomically."""
+
+    _is_gathering = False
+
+    @contextlib.contextmanager
+    def at_once(self) -> Iterator[None]:
+        """Gather what arrives, and make a single write of it.  For an empty pipe that has no other writer."""
+        self._is_gathering = True
+        try:
+            yield
+        finally:
+            self._is_gathering = False
+        if self._buffer:
+            frames = b"".join(self._buffer)
+            data = b"".join(unframed(frames))
+            resize(self.fd, max(len(data), size_of(self.fd)))
+            with contextlib.suppress(BlockingIOError, BrokenPipeError):  # `_writable` meets that again
+                rest = framed_pieces(data[os.write(self.fd, data) :], PIPE_BUF)
+                self._buffer = deque([rest] if rest else [])
+                self._acknowledge(len(frames) - len(rest))
+            self._writable()
+
+    def _writable(self) -> None:
+        if not self._is_gathering:
+            super()._writable()
+
+    def widen(self, most_bytes: float = math.inf) -> bool:
+        return not self._is_gathering and super().widen(most_bytes)
 
     def _write(self, data: bytes) -> int:
         count = 0

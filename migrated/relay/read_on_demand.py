@@ -4,8 +4,9 @@ In `while read file; do gzip $file; done` each gzip inherits the list as its inp
 parent's connections.  Home must not consume such input unless the body reads it.  So home announces that input is
 available, the guest shim watches for a process that blocks on it, and home then reads only as much as that asks for.
 
-A body that waits in poll(2) or select(2), or only peeks, may read less than it is given, and the others would miss the
-rest.  So it is recalled, unless the input is a pipe whose other readers only wait for it, or make's jobserver.
+A body that waits in poll(2) or select(2), only peeks, or has a signal handler that could end its read, may read less
+than it is given, and the others would miss the rest.  So it is recalled, unless the input is a pipe whose other readers
+only wait for it, or make's jobserver.
 """
 
 from __future__ import annotations
@@ -19,12 +20,15 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.clock import now
 from migrated.linux.queues import unread_bytes
 from migrated.probe.blocked_reads import wanted_bytes
+from migrated.probe.maps import read_status
 from migrated.probe.sockets.state import polled
 from migrated.relay.ends import Post, Source, hung_up
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
+from migrated.relay.needless_calls import catches_signals
 from migrated.relay.reopen import read_nonblocking
 from migrated.relay.socket_ends import SocketSource
 from migrated.wire.messages import Message
@@ -52,6 +56,9 @@ class OnDemand(Source):
         if isinstance(answer, InputWanted):
             self._wanted_bytes = answer.count
             self._update()
+
+    def send_announced(self) -> None:
+        """Nothing is sent unasked."""
 
     def put_off(self) -> None:
         """Leave a request for input unanswered, because the body is being recalled."""
@@ -230,9 +237,16 @@ class SharedInput:
             elif not one.is_filled() and (count := one.wanted_bytes(pids())):
                 del self._waiting[key]
                 request = one.answer(count)
-                if hasattr(request, "is_polling"):
-                    request.is_polling = all(wanted_bytes(pid, one.file, with_polls=False) < count for pid in pids())
+                if hasattr(request, "is_polling") and hasattr(request, "has_handlers"):
+                    readers = [pid for pid in pids() if wanted_bytes(pid, one.file, with_polls=False) >= count]
+                    request.is_polling, request.has_handlers = not readers, any(map(_has_handlers, readers))
                 post(request)
+
+
+def _has_handlers(pid: int) -> bool:
+    with contextlib.suppress(ProcessGone):
+        return catches_signals(read_status(pid))
+    return False
 
 
 def file_of_socket(inode: int) -> tuple[int, int]:

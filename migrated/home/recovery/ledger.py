@@ -77,6 +77,8 @@ class PointLedger:
         self._validity = PointValidity[RecoveryPoint](None if terms.is_on else WhyLost.RECOVERY_OFF())
         self._held = HeldOutput[_Held]()
         self._held_relays: set[int] = set()
+        self._overtaken: set[int] = set()
+        """Those of them whose output has been overtaken, which does not show: their readers only wait for it."""
         self._hold_until_s = self._awake_s = self._asked_s = 0.0
         self._stay: _Stay | None = None
         self._pending: PendingPoint | None = None
@@ -314,11 +316,12 @@ class PointLedger:
             return True
         if self._stay is None:
             return False
-        if releases:
+        treatment = treatment_from_body(message, self._relays)
+        is_shown_at_once = isinstance(message, Data) and treatment is Treatment.PASS
+        if releases or (is_shown_at_once and self._must_release(Confirmation.COMMON)):
             self.void(WhyLost.VOID_OUTPUT())
         if isinstance(message, BodyAsleep) and self._held and self._pending is None:
             self._sleeps()
-        treatment = treatment_from_body(message, self._relays)
         if treatment is not Treatment.PASS and self._pending is not None and self._pending.is_captured:
             self._pending.why_spoiled = _reason(treatment, WhyLost.VOID_OUTPUT)
         if (point := self.point) is not None:
@@ -336,7 +339,10 @@ class PointLedger:
     def _must_release(self, wanted: Confirmation) -> bool:
         if not self._held or wanted < Confirmation.COMMON:
             return False
-        return wanted is Confirmation.RELEASED or any(map(self._relays.shows_delay, self._held_relays))
+        if wanted is Confirmation.RELEASED or any(map(self._relays.shows_delay, self._held_relays - self._overtaken)):
+            return True
+        self._overtaken |= self._held_relays
+        return False
 
     def _sent(self, link: MessageLink, message: Message) -> None:
         if self._stay is None or self._stay.link is not link:
@@ -362,6 +368,7 @@ class PointLedger:
             return False
         if len(self._held) == 1:
             self._held_relays.clear()
+            self._overtaken.clear()
             self.wanted.set()
             self._awake_s, self._hold_until_s = now(), now() + self.terms.hold_s
             self._watch_sleep()
@@ -386,8 +393,10 @@ class PointLedger:
             self.void(WhyLost.VOID_OUTPUT())
 
     def _release(self) -> None:
-        for deliver, message in self._held.take(now()):
-            deliver(message)
+        overtaken, self._overtaken = self._overtaken, set()
+        with self._relays.at_once(overtaken):
+            for deliver, message in self._held.take(now()):
+                deliver(message)
 
 
 def _reason(treatment: Treatment | Reason, otherwise: WhyLost) -> Reason:

@@ -271,7 +271,7 @@ class HomeNetwork:
                 self._ports.accept_wanted(asked.local)
         for stream in self._streams:
             if stream.ends == (asked.remote, asked.local):
-                if asked.is_polling and self._request_recall():
+                if (asked.is_polling or asked.has_handlers) and self._request_recall():
                     self._loop.call_later(RECALL_PAUSE_S, stream.want, 0)
                 else:
                     stream.want(asked.count)

@@ -51,7 +51,7 @@ class SocketInputReady(Message, tag="InputThere"):
 class SocketInputWanted(Message, tag="InputAsked"):
     """Guest to home: the body waits for `count` bytes of the announced data, or for the announced client.
 
-    `is_polling`: it may read fewer, or none.
+    `is_polling`: it may read fewer, or none.  `has_handlers`: a signal can end its read before the data has arrived.
     """
 
     is_effect = False
@@ -59,6 +59,7 @@ class SocketInputWanted(Message, tag="InputAsked"):
     remote: Address
     count: int
     is_polling: bool = False
+    has_handlers: bool = False
 
 
 class SharedConnectionClosed(Message, tag="SharedConnectionClosed"):

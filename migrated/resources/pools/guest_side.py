@@ -12,6 +12,7 @@ from typing import ClassVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
+from migrated.core.recall import Cause
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.clock import cpu_time_ns
 from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, InterceptedCall, answer, answer_with
@@ -32,7 +33,7 @@ from migrated.resources.pools.messages import (
     SemaphoreResult,
     SemaphoresAtHome,
 )
-from migrated.resources.pools.queues.guarded_pipes import GuardedPipe
+from migrated.resources.pools.queues.guarded_pipes import GuardedPipe, answer_poll
 from migrated.resources.pools.queues.guest_end import GuestQueues
 from migrated.resources.pools.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
 from migrated.wire.messages import Message
@@ -96,8 +97,8 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             case PipeFilled(relay=number) if number in self._pipes:
                 self._queues.wake_readers(number)
                 self.guest.relays.shared_input.told(number, self._pipes[number].announced)
-            case PipeData(relay=number, data=data) if number in self._pipes:
-                self._pipes[number].receive(data)
+            case PipeData(relay=number, data=data, events=events) if number in self._pipes:
+                self._pipes[number].receive(data, events)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number in POLLS:
@@ -144,11 +145,17 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             self.guest.relays.shared_input.expect_reader()
 
     async def _poll(self, call: InterceptedCall, pipes: list[GuardedPipe], listener: int) -> None:
+        is_taken = False
         try:
-            for pipe in pipes:
-                await pipe.show_contents(call.tid)
+            events = max([await pipe.show_contents(call) for pipe in pipes])
+            if events and not answer_poll(listener, call, events):
+                self.guest.recall(listener, call, Cause.PRECAUTION, "poll a pipe that others read, without a lock")
+            is_taken = bool(events)
+        except ProcessGone:
+            return
         finally:
-            answer(listener, call, None)
+            if not is_taken:
+                answer(listener, call, None)
 
     def _cpu_s(self) -> float | None:
         with contextlib.suppress(OSError):  # only orphans are left

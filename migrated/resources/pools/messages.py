@@ -117,21 +117,27 @@ class PipeWanted(Message, tag="GuardedPipeWanted"):
     """From the host: read up to `count` bytes of a guarded pipe; if that is 0, copy its first bytes and leave them.
 
     `is_awaited`: an intercepted call waits for the answer.  Other requests get no data during a move.
+    `pollers`: the threads that a copy is for.  0 stands for one that may have taken a lock before its move.
     """
 
     is_harmless = True
     relay: int
     count: int
     is_awaited: bool = False
+    pollers: list[int] = []
 
 
 class PipeData(Message, tag="GuardedPipeData"):
-    """From home: the answer to PipeWanted, at once and possibly empty."""
+    """From home: the answer to PipeWanted, at once and possibly empty.
+
+    `events`: those of poll(2), in place of a copy that another reader might get too.
+    """
 
     delivery = Delivery.URGENT
     is_observable = True
     relay: int
     data: bytes
+    events: int = 0
 
     @property
     def is_harmless(self) -> bool:

@@ -73,6 +73,21 @@ def test_output_is_there_when_the_turn_is(lab, output, turn, block_bytes):
     assert said == "0 incomplete, on node 2\n"
 
 
+@pytest.mark.parametrize(
+    ("case", "expected"),
+    [
+        ("announced signal", "0 incomplete, away"),
+        ("announced semaphore", "0 incomplete, away"),
+        ("polled poll", "1 ready, one two away"),
+        ("polled select", "1 ready, one two at home"),
+        ("polled wait", "1 ready, one two at home"),
+        ("abandoned", "one two at home"),
+    ],
+)
+def test_input_is_there_when_the_turn_is_and_has_one_reader(lab, case, expected):
+    assert lab.nodes[1].run([PYTHON, "-S", "/tmp/order/inputs.py", *case.split()], user="om").stdout == f"{expected}\n"
+
+
 @pytest.mark.slow
 def test_a_job_whose_output_is_not_read_changes_its_file_at_home(lab):
     """At home the second thread is not held up by the first."""

@@ -1,0 +1,122 @@
+"""inputs.py CASE: a parent writes to a pipe of its child on node 2.  Prints what each has found, and where."""
+
+import contextlib
+import fcntl
+import multiprocessing
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+
+_BLOCKS, _BLOCK_BYTES = 20, 200_000
+reader, writer = os.pipe()
+(asked, ask), (told, tell) = os.pipe(), os.pipe()
+
+
+def _start(work, *closed):
+    if not (child := os.fork()):
+        for fd in (ask, told, writer):
+            os.close(fd)
+        _say("ready")
+        os.read(asked, 1)
+        _say(work())
+        with open("/proc/self/status") as status:
+            _say("away" if "Seccomp:\t2" in status.read() else "at home")
+        os.read(asked, 1)
+        os._exit(0)
+    for fd in (asked, tell, *closed):
+        os.close(fd)
+    _hear()
+    subprocess.run(["migrate", str(child), "2"], check=True, stdout=subprocess.DEVNULL)
+    return child
+
+
+def _say(word):
+    os.write(tell, str(word).encode().ljust(32))
+
+
+def _hear():
+    return os.read(told, 32).decode().strip()
+
+
+def _available():
+    os.set_blocking(reader, False)
+    data = b""
+    with contextlib.suppress(BlockingIOError):
+        while more := os.read(reader, 1 << 20):
+            data += more
+    return data
+
+
+def _finish(child, *found):
+    print(*found, _hear())
+    os.kill(child, 9)
+
+
+def announced(turn):
+    """The child reads without waiting when it has the turn."""
+    semaphore = multiprocessing.Semaphore(0)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 1 << 18)
+
+    def has_turn():
+        return signal.sigtimedwait([signal.SIGUSR1], 0) if turn == "signal" else semaphore.acquire(False)
+
+    def work():
+        read_bytes = incomplete = 0
+        for number in range(1, _BLOCKS + 1):
+            _say("next")
+            while not has_turn():
+                pass
+            read_bytes += len(_available())
+            incomplete += read_bytes < number * _BLOCK_BYTES
+            while read_bytes < number * _BLOCK_BYTES:
+                read_bytes += len(_available())
+        return incomplete
+
+    child = _start(work, reader)
+    os.write(ask, b"a")
+    for _ in range(_BLOCKS):
+        _hear()
+        os.write(writer, bytes(_BLOCK_BYTES))
+        os.kill(child, signal.SIGUSR1) if turn == "signal" else semaphore.release()
+    _finish(child, _hear(), "incomplete,")
+
+
+def polled(how):
+    """The child has a semaphore, but polls without it.  The parent then takes the first record."""
+    lock = multiprocessing.Lock()
+
+    def work():
+        with lock:
+            (poll := select.poll()).register(reader, select.POLLIN)
+        _say("polling")
+        _say(len(select.select([reader], [], [], 0)[0] if how == "select" else poll.poll(0 if how == "poll" else None)))
+        os.read(asked, 1)
+        return os.read(reader, 3).decode()
+
+    child = _start(work)
+    if how != "wait":
+        os.write(writer, b"onetwo")
+    os.write(ask, b"a")
+    _hear()
+    if how == "wait":
+        time.sleep(0.5)
+        os.write(writer, b"onetwo")
+    ready, first = _hear(), os.read(reader, 3).decode()
+    os.write(ask, b"a")
+    _finish(child, ready, "ready,", first, _hear())
+
+
+def abandoned():
+    """A handler could end the child's read while the data is on its way."""
+    signal.signal(signal.SIGALRM, print)
+    child = _start(lambda: os.read(reader, 3).decode())
+    os.write(writer, b"onetwo")
+    os.write(ask, b"a")
+    _finish(child, _hear(), _available().decode())
+
+
+globals()[sys.argv[1]](*sys.argv[2:])
