@@ -7,15 +7,13 @@ nothing.
 from __future__ import annotations
 
 import os
-import pwd
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
 
 from moscmd.process_places import Places
 from omprotocol.proc_stat import ProcStat
-from omprotocol.process_rows import local_pids
+from omprotocol.process_rows import local_pids, user_name
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -117,15 +115,6 @@ class ProcessReader:
             time_s=time_s,
             command=(_arguments(pid) or command) if with_arguments else command,
         )
-
-
-@lru_cache(maxsize=1024)
-def user_name(uid: int) -> str:
-    """Return the name of a user, or the UID as text if it has no name."""
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
 
 
 def _arguments(pid: int) -> str:

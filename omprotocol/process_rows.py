@@ -118,7 +118,7 @@ class ProcessLook:
             pid=pid,
             start=start,
             uid=uid,
-            user=user_name(uid),
+            user=_user_of(uid, place),
             node=int(place.get("where", 0)),
             nmigs=int(place.get("nmigs", 0)),
             lock=place.get("lock") is True,
@@ -140,6 +140,13 @@ class ProcessLook:
             home_uid=int(place.get("home_uid", 0)),
             kept_in=place.get("kept_in", ""),
         )
+
+
+def _user_of(uid: int, place: Mapping[str, Any]) -> str:
+    """A guest's user has the name that it has at home.  The helpers in its jail are root's."""
+    if uid and "home_uid" in place:
+        return str(place.get("home_user") or place["home_uid"])
+    return user_name(uid)
 
 
 def local_pids() -> frozenset[int]:

@@ -55,6 +55,8 @@ class GuestRecord(msgspec.Struct, frozen=True):
     came_from: int = 0
     hints: Hints = Hints()
     home_id: str = ""
+    user: str = ""
+    """The name that `uid` has at home, if it has one."""
 
     def pids(self) -> list[int]:
         """Its processes by their PIDs here, orphans included.  The root may have ended."""
@@ -76,6 +78,7 @@ class _GuestFile(msgspec.Struct):
     hints: Hints = Hints()
     version: int = GUEST_FILE_VERSION
     home_id: str = ""
+    user: str = ""
 
 
 def _is_alive(pid: int, start_ticks: int) -> bool:
@@ -124,6 +127,7 @@ def read_guest(directory: Path) -> GuestRecord | None:
         came_from=entry.came_from,
         hints=entry.hints,
         home_id=entry.home_id,
+        user=entry.user,
     )
 
 
@@ -140,6 +144,7 @@ def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) 
         came_from=spec.pages_from,
         hints=spec.hints,
         home_id=spec.home_id,
+        user=dict(spec.users).get(spec.uid, ""),
     )
     replace_file(directory / "guest.json", msgspec.json.encode(entry), 0o600, sync=False)
 

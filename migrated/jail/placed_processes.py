@@ -23,8 +23,9 @@ def jobs_of_placer(directory: Path, placer: ShimRecord) -> list[PlacedAway]:
 
 def jobs_of_jail(directory: Path, shim: ShimRecord) -> list[PlacedGuest]:
     """The jobs in the standing jail of `directory`, including those that are about to start."""
+    home, uid = shim.home, shim.owner.uid
     return [
-        PlacedGuest(directory.name, pid, shim.home, shim.owner.uid, _command(here), shim.shim_pid, here, shim.home)
+        PlacedGuest(directory.name, pid, home, uid, _command(here), shim.shim_pid, here, home, user=shim.account)
         for pid, here, *_ in listed_jobs(directory)
     ]
 

@@ -36,7 +36,7 @@ _USAGE: Final = struct.Struct("<Qd")
 class ShimRecord(msgspec.Struct, frozen=True):
     """The shim that a directory belongs to.  `home` is the node whose jobs it serves.
 
-    `has_private_uid`: its jobs have one on this host.  `account`: if not, the declared account that they run as.
+    `has_private_uid`: its jobs have one on this host.  `account`: the name of their user at home.
     """
 
     owner: JobOwner

@@ -40,6 +40,8 @@ class GuestHere:
     hints: Hints = NO_HINTS
     is_placed: bool = False
     """Its program was started here, in a standing jail."""
+    user: str = ""
+    """The name that `uid` has at home, if it has one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -161,8 +161,8 @@ class ProcessSettings:
         """One row per local process for `mps`: location, nmigs, lock, usage if migrated, and optionally cantmove.
 
         For a guest, `guest` is its home node and `home_pid` its PID there. `jail_of` is that home node for every
-        process in a guest's jail, and `home_uid` the guest's uid there. `part_of` marks a deputy's proxy child or
-        witness, which has its job's command line. If given,
+        process in a guest's jail, and `home_uid` and `home_user` are the guest's user there. `part_of` marks a
+        deputy's proxy child or witness, which has its job's command line. If given,
         `only` limits the rows, and `to_survey` those that get cantmove.
         """
         away = {pid: process for process in self._migration.away() for pid in process.tree}
@@ -187,6 +187,7 @@ class ProcessSettings:
                     "guest": guest.home,
                     "home_pid": guest.home_pid,
                     "home_uid": guest.uid,
+                    "home_user": guest.user,
                     "nmigs": guest.nmigs,
                 }
             if pid in paused:
@@ -194,7 +195,7 @@ class ProcessSettings:
             if pid in parts:
                 rows[-1]["part_of"] = parts[pid]
             if jails and (jailed := jails.get(process_facts.pid_namespace(pid))):
-                rows[-1] |= {"jail_of": jailed.home, "home_uid": jailed.uid}
+                rows[-1] |= {"jail_of": jailed.home, "home_uid": jailed.uid, "home_user": jailed.user}
         asked = [row for row in rows if row["where"]][:MAX_ASKED]
         placed, uses = await asyncio.gather(
             self.placed_use({row["where"] for row in rows if row["where"] and away[row["pid"]].is_placed}),

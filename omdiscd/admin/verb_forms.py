@@ -88,6 +88,7 @@ class ProcessListRow(TypedDict):
     home_pid: NotRequired[Annotated[int, "of a guest: its PID at home"]]
     jail_of: NotRequired[Annotated[int, "of any process in a guest's jail: the guest's home node"]]
     home_uid: NotRequired[Annotated[int, "of the same processes: the guest's uid at home"]]
+    home_user: NotRequired[Annotated[str, "of the same processes: the name of that uid at home, or empty"]]
     part_of: NotRequired[Annotated[int, "of a child that only serves a deputy: the deputy's PID"]]
     paused: NotRequired[Annotated[bool, "of a process that is paused because this node is short of memory"]]
     cpu_s: NotRequired[Annotated[float, "if it has been away: its CPU time on all nodes; if placed, with children"]]

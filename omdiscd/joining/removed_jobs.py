@@ -14,7 +14,7 @@ import msgspec
 
 from omdiscd.joining.verb_forms import CutOffProcess, CutOffProcesses
 from omprotocol.errors import MosixError
-from omprotocol.process_rows import ProcessRow, user_name
+from omprotocol.process_rows import ProcessRow
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -45,7 +45,7 @@ async def cut_off_processes(ask: AskNode, remaining: Collection[int], removed: C
                     page = msgspec.convert(await ask({"node": node, "verb": "process.table", "args": wanted}), _Page)
                     for row in page.rows:
                         if (row.guest or row.node) in removed:
-                            found.append(await _described(node, row))
+                            found.append(_described(node, row))
                     is_complete &= len(page.rows) >= page.total
         except (MosixError, TimeoutError, msgspec.ValidationError) as error:
             log.warning("cluster.jobs_not_listed", extra={"node": node, "why": str(error) or "no answer"})
@@ -58,15 +58,14 @@ async def cut_off_processes(ask: AskNode, remaining: Collection[int], removed: C
     return {"processes": sorted(found, key=lambda one: (one["home"], one["pid"])), "unlisted": sorted(unlisted)}
 
 
-async def _described(node: int, row: ProcessRow) -> CutOffProcess:
+def _described(node: int, row: ProcessRow) -> CutOffProcess:
     why = _IS_GUEST if row.guest else row.why_lost if row.repeat_s is None else ""
-    uid = row.home_uid if row.guest else row.uid
     return {
         "pid": row.home_pid if row.guest else row.pid,
         "home": row.guest or node,
         "node": node if row.guest else row.node,
-        "uid": uid,
-        "user": await asyncio.to_thread(user_name, uid) if row.guest else row.user,
+        "uid": row.home_uid if row.guest else row.uid,
+        "user": row.user,
         "command": row.command,
         "is_killed": bool(why),
         "why": why,

@@ -631,6 +631,7 @@ def _guest_here(guest: GuestRecord) -> GuestHere:
         home=guest.home,
         home_pid=guest.pid,
         uid=guest.uid,
+        user=guest.user,
         command=guest.command,
         came_from=guest.came_from,
         hints=guest.hints,

@@ -40,7 +40,7 @@ def main() -> int:
         standing.home,
         standing.home_id,
         has_private_uid=bool(spec.private_uid),
-        account=_declared_account(spec),
+        account=dict(spec.users)[spec.uid],
     )
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
