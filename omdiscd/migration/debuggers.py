@@ -1,7 +1,8 @@
 """The service that notices a debugger at a deputy, tells its user, and brings the job home for the next attempt.
 
 A process has only one tracer, and a return needs ptrace.  So the job cannot come home while the debugger is attached.
-A debugger that traces shows in the deputy's status.  A profiler that only reads memory shows by opening its `maps`.
+A debugger that traces shows in the deputy's status.  One that is attached only for a moment, or a profiler that
+only reads memory, shows by opening its `maps`.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from omprotocol.rhythm import next_beat
 log = logging.getLogger(__name__)
 _LOOK_S: Final = 1.0
 _WATCHED_MAX: Final = 128
-"""Each watched deputy takes a descriptor."""
+"""Each watched deputy takes two descriptors."""
 _GONE: Final = ProcessVanished, OSError
 
 
@@ -39,8 +40,8 @@ class Debuggers:
 
     def __init__(self, migration: Migration) -> None:
         self._migration = migration
-        self._maps: dict[int, int] = {}
-        """The open `maps` of each watched deputy, which keeps the marked inode alive."""
+        self._maps: dict[str, int] = {}
+        """By path, the open `maps` of each watched deputy and of its main thread, which keep the marked inodes alive."""
         self._debugged: set[int] = set()
         """The deputies whose debugger has been told, until their job is at home."""
 
@@ -79,13 +80,14 @@ class Debuggers:
         return group
 
     def _watch(self, group: FanotifyGroup, pids: set[int]) -> None:
-        for pid in self._maps.keys() - pids:
-            group.unmark(fd := self._maps.pop(pid))
+        paths = {path for pid in pids for path in (f"/proc/{pid}/maps", f"/proc/{pid}/task/{pid}/maps")}
+        for path in self._maps.keys() - paths:
+            group.unmark(fd := self._maps.pop(path))
             os.close(fd)
-        for pid in pids - self._maps.keys():
+        for path in paths - self._maps.keys():
             with contextlib.suppress(*_GONE):
-                self._maps[pid] = os.open(f"/proc/{pid}/maps", os.O_PATH | os.O_CLOEXEC)
-                group.mark(self._maps[pid], OPEN)
+                self._maps[path] = os.open(path, os.O_PATH | os.O_CLOEXEC)
+                group.mark(self._maps[path], OPEN)
 
     def _opened(self, group: FanotifyGroup) -> None:
         with contextlib.suppress(*_GONE):
