@@ -35,6 +35,9 @@ OMINFOL = ("user", "comm", "pid", "ppid", "pri", "ni", "pcpu", "pmem", "size", "
 _CELLS = re.compile(r"[^\n\t]+")
 """The output of ps without its own separators."""
 _BY_PID = re.compile(r"(-?[pq]|--(quick-)?pid=?)[\d,]*")
+_USE = re.compile(r"time|[%p]cpu|[%p]mem|rss")
+_NO_TITLE, _NO_HEADER = re.compile(r"=(?=[, ]|$)"), re.compile("--no-?head")
+_PID_WIDTH = 10
 SORT_KEYS = ("node", "where", "nmigs", "lock", "cantmove", "cant")
 HELP = """Show processes like ps, and on which node each runs (column N#; 0: here, -1: openMosix is off).
 Guests from other nodes are left out.
@@ -77,10 +80,18 @@ def _mps(arguments: Sequence[str]) -> int:
         is_long = "--ominfo" not in own and set(own) != {"--recovery"}
         return _ominfo(rest, is_long, "--json" in own, with_recovery="--recovery" in own)
     order, rest = _own_sort(rest)
-    listed = _ps(rest)
-    shown = [pid for pid, _ in _pids_and_lines(_lines(listed.stdout)) if pid is not None]
+    listed = titled = _ps(rest)
+    if not listed.returncode and "PID" not in _lines(listed.stdout)[0].split() and any(map(_USE.search, rest)):
+        titled = _ps([f"-opid:{_PID_WIDTH}", *(_NO_TITLE.sub("", word) for word in rest if not _NO_HEADER.match(word))])
+        if titled.stdout.split()[:1] != ["PID"]:  # it has an option that excludes a format or a header
+            titled = listed
+    shown = [pid for pid, _ in _pids_and_lines(_lines(titled.stdout)) if pid is not None]
     places = _ask_places(rest, shown, with_cantmove="cant" in order)
-    print(_CELLS.sub(lambda found: printable(found[0]), with_column(listed.stdout, places, order)), end="", flush=True)
+    if titled is listed:
+        text = with_column(listed.stdout, places, order)
+    else:
+        text = _without_column(_lines(listed.stdout)[0], _lines(titled.stdout), places)
+    print(_CELLS.sub(lambda found: printable(found[0]), text), end="", flush=True)
     _print_notices(places, with_ended=False)
     return listed.returncode
 
@@ -133,10 +144,25 @@ def with_column(text: str, places: Places, order: str = "") -> str:
         if pid is None:
             out.append(_insert(line, titles, ""))
         elif not _is_left_out(pid, places):
-            use = use_of(places.of(pid), pid)
-            fields = {title: field for title in use if (field := field_of(line, titles, title))}
-            out.append(_insert(with_fields(line, fields, use), titles, str(places.node(pid))))
+            out.append(_insert(_with_use(line, titles, pid, places), titles, str(places.node(pid))))
     return "\n".join(out) + "\n"
+
+
+def _without_column(first_line: str, titled: list[str], places: Places) -> str:
+    """The output for a format without the title PID, such as `-o time=`, which gets no node column.
+
+    `first_line`: of ps for that format.  `titled`: its lines with all titles, and with a first column for the PID.
+    """
+    titles = list(WORD.finditer(titled[0]))
+    has_header = bool(set(first_line.split()) & {title[0] for title in titles})
+    rows = [(pid, line) for pid, line in _pids_and_lines(titled) if pid is not None and not _is_left_out(pid, places)]
+    lines = [_with_use(line, titles, pid, places)[_PID_WIDTH + 1 :] for pid, line in rows]
+    return "".join(f"{line}\n" for line in [first_line] * has_header + lines)
+
+
+def _with_use(line: str, titles: list[re.Match[str]], pid: int, places: Places) -> str:
+    use = use_of(places.of(pid), pid)
+    return with_fields(line, {title: field for title in use if (field := field_of(line, titles, title))}, use)
 
 
 def _pids_and_lines(lines: list[str]) -> list[tuple[int | None, str]]:

@@ -74,7 +74,7 @@ class ProcessSettings:
     def __init__(self, migration: MigrationControl, state_dir: Path) -> None:
         self._migration = migration
         self.read = migration.read
-        self._cpu_totals = CpuTotals()
+        self._cpu_totals = CpuTotals(state_dir)
         self._state_dir = state_dir
         self._stored = load_rules(state_dir)
         self._table = ProcessRulesTable(self._stored)
@@ -246,6 +246,7 @@ class ProcessSettings:
             self._store()
 
     def _store(self) -> None:
+        self._cpu_totals.store()
         now = self._table.all()
         if now == self._stored:
             return
