@@ -1,6 +1,7 @@
 """Forwards to the body what `renice`, `taskset` or `prlimit` have set on its deputy.
 
-No event announces such a change, so home polls the deputies whenever it grants a lease.
+No event announces such a change, so home polls the deputies whenever it grants a lease.  A change during a move
+waits for its end, and is then sent to whichever body runs, or is kept by the return.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ import contextlib
 import logging
 import os
 import resource
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import TypeVar
 
@@ -19,10 +20,11 @@ from migrated.linux.core_pattern import NO_DUMP_LIMIT
 from migrated.linux.fork_child import fork_child
 from migrated.linux.private_uid import swapped
 from migrated.probe.maps import read_status, read_threads
-from migrated.probe.sched_attributes import SchedulerSettings
+from migrated.probe.sched_attributes import Attributes, SchedulerSettings, read_attributes
 from migrated.probe.status import state_of
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.fd_state import read_limits
+from migrated.ptrace.process_state import BodyState
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -36,26 +38,65 @@ class SettingsWatch:
 
     def __init__(self, pids: Callable[[], Collection[int]]) -> None:
         self._pids = pids
-        self._known = self._read()
+        self._known = _read(pids())
+        self._is_held = False
+
+    def begin(self, pid: int, passed_on: SchedulerSettings | None = None) -> None:
+        """The body of `pid` has the settings `passed_on`; by default those that the process at home has now."""
+        self._known |= _read([pid]) if passed_on is None else {pid: passed_on}
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        """Within the block, `changes` leaves all for later."""
+        self._is_held = True
+        try:
+            yield
+        finally:
+            self._is_held = False
 
     def changes(self) -> dict[int, SchedulerSettings]:
         """The changes since the last call, by PID.
 
         Those of a deputy in a ptrace stop are left for later: they may be a restore's, which an abort takes back.
         """
-        before, self._known = self._known, self._read()
+        if self._is_held:
+            return {}
+        before, self._known = self._known, _read(self._pids())
         for pid, now in self._known.items():
             if before.get(pid, now) != now and state_of(pid) == "t":
                 self._known[pid] = before[pid]
-        return {pid: _changed(before[pid], now) for pid, now in self._known.items() if before.get(pid, now) != now}
+        found = {pid: _changed(before.get(pid, now), now) for pid, now in self._known.items()}
+        return {pid: one for pid, one in found.items() if one != SchedulerSettings()}
 
-    def _read(self) -> dict[int, SchedulerSettings]:
-        found = {}
-        for pid in self._pids():
-            with contextlib.suppress(ProcessGone, ProcessLookupError):  # it has ended, which is handled elsewhere
-                processors = {tid: sorted(os.sched_getaffinity(tid)) for tid in read_threads(pid)}
-                found[pid] = SchedulerSettings(os.getpriority(os.PRIO_PROCESS, pid), processors, read_limits(pid))
-        return found
+    def keep_in(self, states: Iterable[BodyState]) -> None:
+        """Before a restore in place: have it set only the nice value and the limits that the body itself has changed.
+
+        Whatever has not been passed on then stays, and so does what is set while the restore runs.
+        """
+        for state in states:
+            for pid, now in _read(self._known.keys() & {state.pid}).items():
+                changed, main = _changed(self._known[pid], now), state.threads[0]
+                if changed.nice is not None or main.nice == now.nice:
+                    main.nice = None
+                limits = state.limits | {
+                    number: _within(limit, state.limits[number][1]) for number, limit in changed.limits.items()
+                }
+                state.limits = {number: limit for number, limit in limits.items() if limit != now.limits[number]}
+
+    def keep_processors_in(self, attributes: Mapping[int, Attributes]) -> None:
+        """The same for the affinities of the threads, just before the restore sets them."""
+        for pid, now in _read(self._known).items():
+            for tid in _changed(self._known[pid], now).processors.keys() & attributes.keys():
+                attributes[tid].processors = read_attributes([pid]).get(tid, attributes[tid]).processors
+
+
+def _read(pids: Iterable[int]) -> dict[int, SchedulerSettings]:
+    found = {}
+    for pid in pids:
+        with contextlib.suppress(ProcessGone, ProcessLookupError):  # it has ended, which is handled elsewhere
+            processors = {tid: sorted(os.sched_getaffinity(tid)) for tid in read_threads(pid)}
+            found[pid] = SchedulerSettings(os.getpriority(os.PRIO_PROCESS, pid), processors, read_limits(pid))
+    return found
 
 
 def apply_settings(bodies: Mapping[int, int], changes: Mapping[int, SchedulerSettings]) -> None:
@@ -102,9 +143,13 @@ def _set_limits(body: int, uid: int, gid: int, limits: Mapping[int, tuple[int, i
     for number, wanted in limits.items():
         if number == resource.RLIMIT_CORE and present[number][0] == NO_DUMP_LIMIT:
             continue  # see policies/core_dumps.py
-        soft, hard = (min(value, present[number][1]) for value in wanted)
+        soft, hard = _within(wanted, present[number][1])
         resource.prlimit(body, number, (_signed(soft), _signed(hard)))
     return 0
+
+
+def _within(limit: tuple[int, int], hard: int) -> tuple[int, int]:
+    return min(limit[0], hard), min(limit[1], hard)
 
 
 def _signed(limit: int) -> int:

@@ -19,7 +19,6 @@ from typing import Any, TypeVar, get_args
 from migrated.core.commit_states import State
 from migrated.core.lease import renew_after_s
 from migrated.core.recall import Cause
-from migrated.deputy.renice import SettingsWatch
 from migrated.home.forks import answer_fork
 from migrated.home.recovery.terminal import show
 from migrated.home.state import BodyEvent, HomeState, HostSession
@@ -89,7 +88,6 @@ class HomeDispatcher:
         self._stalled_at_s = math.inf
         self._resuming = 0
         self._parts = bytearray()
-        self._settings_watch = SettingsWatch(self._steered_pids)
         for kind in home.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(home.relays.handles, home.relays.handle)
@@ -97,13 +95,6 @@ class HomeDispatcher:
         self._add(_BODY_EVENTS, home.events.put_nowait)
         self._add((BodyAsleep, BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
         self._add((ForkWanted, GroupWanted), self._answer_fork)
-
-    def _steered_pids(self) -> set[int]:
-        """The deputies whose changed settings go with each lease on this link."""
-        session = self._home.session
-        if session is not None and session.is_standing:  # the standing link has the lease
-            return set()
-        return {self._home.pid, *self._home.originals.descendants.start_ticks}
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:
@@ -288,7 +279,8 @@ class HomeDispatcher:
             case LeaseRequest(number=number):
                 self._home.lease.answered(now())
                 if number:
-                    self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
+                    self._link.post(LeaseGranted(number=number))
+                    self._home.send_settings()
                 else:
                     self._heartbeats += 1
             case UsageReport():

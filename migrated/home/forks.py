@@ -46,6 +46,7 @@ def _fork(home: HomeState, parent: Deputy) -> ForkAnswer:
         descendants.add_forked(child, home.work_dir)
         descendants.forward_signals_of(parent.pid)  # one for the whole group must not miss the child
     os.setpriority(os.PRIO_PROCESS, child.pid, os.getpriority(os.PRIO_PROCESS, parent.pid))
+    home.settings.begin(child.pid)
     return ForkAnswer(child.pid, child.start_ticks)
 
 

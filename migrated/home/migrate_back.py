@@ -74,6 +74,7 @@ class PlannedReturn:
     def begin(self, precopied: Mapping[int, Sequence[Run]]) -> None:
         """Give the deputies the threads and the memory layout of the tree."""
         self.new_children.send(self.home.remote_children.last_signals(), os.getpgid(next(iter(self.home.deputies))))
+        self.home.settings.keep_in(self.back.states)
         self.restore.begin(precopied, self.home.originals.inherited)
 
     async def commit(self, later: contextlib.ExitStack | None = None) -> None:
@@ -97,6 +98,7 @@ class PlannedReturn:
                 side.configure()
             for side in sides:
                 side.requeue()
+            home.settings.keep_processors_in(self.back.captured.attributes)
             sync_attributes(list(self.deputies), self.back.captured.attributes)
 
         def before_running() -> None:

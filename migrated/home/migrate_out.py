@@ -203,6 +203,8 @@ async def hand_over(
     After a failure the caller must revoke the commit if the state is COMMITTED, and roll back.
     """
     move, report = Move(None, session), MoveReport(home.pid, home.spec.node, session.node)
+    for pid in home.pids:
+        home.settings.begin(pid)
     with dispatcher.explaining_failures():
         report.bytes = await source.make(move, session, dispatcher)
         check_spare_descriptors()

@@ -28,6 +28,7 @@ from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.deputy.process_lock import JobLock
 from migrated.deputy.remote_calls import close_descriptors
+from migrated.deputy.renice import SettingsWatch
 from migrated.home.cancellation import Cancellation
 from migrated.home.fence import JobFence
 from migrated.home.job.description import JobDescription
@@ -67,6 +68,7 @@ from migrated.wire.messages import (
     BodyStopped,
     DescendantGone,
     DescendantStopped,
+    LeaseGranted,
     Prepare,
 )
 from migrated.wire.recall_messages import RecallWanted
@@ -181,6 +183,7 @@ class HomeState:
     tracing: HomeTracing | None = None
     """Set once this shim traces processes of the tree at home."""
     remote_children: RemoteChildren = field(init=False)
+    settings: SettingsWatch = field(init=False)
     ids_away: IdsAway = field(default_factory=IdsAway)
     id_claim: IdClaim = field(init=False)
     remote_pids: range = range(0)
@@ -206,6 +209,7 @@ class HomeState:
         self.points = PointLedger(self.spec.recovery, self.relays)
         self.worker = JobAsWorker(self.originals, self.points)
         self.remote_children = RemoteChildren(lambda: self.deputies)
+        self.settings = SettingsWatch(lambda: [self.pid, *self.originals.descendants.members] if self.session else [])
         self.kinds = list(create_sides(self))
 
     @property
@@ -346,6 +350,11 @@ class HomeState:
         self.relays.resume_input()
         for kind in self.kinds:
             kind.resume()
+
+    def send_settings(self) -> None:
+        """Pass on to the running body what `renice`, `taskset` or `prlimit` have set on its deputies."""
+        if self.is_away and self.session is not None and (changes := self.settings.changes()):
+            self.session.link.post(LeaseGranted(0, changes))
 
     def close_resources(self) -> None:
         """Close all resources and relays, so that the body can have no more effects at home."""

@@ -49,7 +49,7 @@ def restore_thread_state(tracee: Tracee, thread: ThreadState, scratch: int) -> N
         tracee.call(Call.PRCTL, _PR_SET_NAME, scratch)
     # The host may have been unable to keep the nice value; that is no reason to fail.
     with contextlib.suppress(InjectedCallFailed):
-        if os.getpriority(os.PRIO_PROCESS, tracee.tid) != thread.nice:
+        if thread.nice is not None and os.getpriority(os.PRIO_PROCESS, tracee.tid) != thread.nice:
             tracee.call(Call.SETPRIORITY, 0, 0, thread.nice)
     tracee.register_rseq(Rseq(*thread.rseq))
     tracee.set_xstate(thread.xstate, thread.xsave_layout)

@@ -42,7 +42,6 @@ from migrated.mfs.server.standing.order import CompilerOrder, StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import FileFence
-from migrated.placer.job_settings import JobSettings
 from migrated.placer.lock_router import LockRouter
 from migrated.registry.table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
@@ -94,7 +93,8 @@ class StandingHost:
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
         self._job_files, self._fence, self._failed_writes = JobFiles(), FileFence(), FailedWrites()
-        self.settings = JobSettings()
+        self.on_lease: set[Callable[[], None]] = set()
+        """For each running job, the function that passes its changed settings on."""
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
         self._mfs = recorded_mount_point(Path(spec.run_dir))
@@ -292,7 +292,8 @@ class StandingHost:
         self.lease.answered(now())
         if message.number:
             self._link.post(LeaseGranted(message.number))
-            self.settings.send_changes()
+            for send_settings in self.on_lease:
+                send_settings()
         return True
 
     def _end(self, why: str) -> None:

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from migrated.catch.compilations import prints_only_diagnostics
+from migrated.catch.description import ProgramStart
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
@@ -22,6 +23,7 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.recall import Cause
 from migrated.core.recovery.schedule import expected_cost_s
 from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S
+from migrated.core.x86 import WORD
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.home.successor import promote_witness
@@ -35,6 +37,7 @@ from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, PlacerSite
 from migrated.placer.start import take_resources, until_ready
 from migrated.placer.worker_watch import WorkerWatch
+from migrated.probe.sched_attributes import SchedulerSettings
 from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placed_home import JobStart
 from migrated.wire.messages import Go, Message, UsageReport
@@ -129,8 +132,9 @@ class JobAtHome:
             self._is_committed = True
             session.link.post(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
         _schedule_points(home)
-        self._host.settings.add(home.placement.order.program, session.link)
-        cleanup.callback(self._host.settings.remove, home.pid)
+        home.settings.begin(home.pid, _settings_of(home.placement.order.program))
+        self._host.on_lease.add(home.send_settings)
+        cleanup.callback(self._host.on_lease.remove, home.send_settings)
         self._host.recalls.add(recall := partial(self._recall, home, session))
         cleanup.callback(self._host.recalls.remove, recall)
         if self._is_wanted_home:
@@ -240,6 +244,12 @@ def _diagnostics_of(home: JobState) -> Key | None:
     if not prints_only_diagnostics(home.placement.order.program.arguments):
         return None
     return next(((one.device, one.inode) for one in home.tree.descriptors if one.fd == _STDERR), None)
+
+
+def _settings_of(program: ProgramStart) -> SchedulerSettings:
+    limits = {number: (soft & WORD, hard & WORD) for number, (soft, hard) in enumerate(program.rlimits)}
+    processors = sorted(os.sched_getaffinity(0))  # a process that is bound to fewer is not placed
+    return SchedulerSettings(program.nice, {program.pid: processors}, limits)
 
 
 def _schedule_points(home: JobState) -> None:

@@ -35,7 +35,7 @@ class ThreadState(msgspec.Struct, array_like=True):
     rights: ThreadCredentials
     death_signal: int
     personality: int
-    nice: int
+    nice: int | None  # None: a restore in place leaves the deputy's
     xsave_layout: tuple[tuple[int, int, int], ...] = ()  # of `xstate`
 
 

@@ -213,7 +213,7 @@ class LeaseRequest(Message, tag="LeaseAsked"):
 class LeaseGranted(Message, tag="LeaseGranted"):
     """From home: the lease is granted, and the body may keep running.
 
-    `changes`: what renice, taskset or prlimit have set on the deputies, by PID.
+    With the number 0 it grants nothing, and has `changes`: what renice, taskset or prlimit have set on the deputies.
     """
 
     delivery = Delivery.URGENT

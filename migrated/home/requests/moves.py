@@ -171,7 +171,8 @@ class HomeMoves:
             self._current_dispatcher()  # the process may have ended meanwhile
         await self._stop_supervisor()
         try:
-            report = rounds.add_to(await migrate_on(self._home, reservation, old, self._dispatch, progress))
+            with self._home.settings.held():
+                report = rounds.add_to(await migrate_on(self._home, reservation, old, self._dispatch, progress))
         except BaseException:
             self._dispatcher = old
             self._start_supervisor()

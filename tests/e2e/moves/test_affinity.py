@@ -1,10 +1,14 @@
-"""A thread's CPU affinity is the same after a visit to nodes with fewer or other processors."""
+"""A thread's CPU affinity is the same after a visit to nodes with fewer or other processors.
+
+So are the settings that are changed at home during a move.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -12,6 +16,7 @@ from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.clusters import own_cluster, stay
+from tests.support.fault_lab import held
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -67,3 +72,54 @@ def test_taskset_at_home_counts_although_it_changes_nothing_on_the_host(home: No
     home.wait_for(lambda: ask(job, "os.nice(0)") == "3", "the changes on the host")
     migrate(home, job, "home")
     assert ask(job, "seen(0)") == str([[SECOND]])
+
+
+SETTINGS = "os.nice(0), seen(0), __import__('resource').getrlimit(7)"
+
+
+def steer(home: Node, pid: int | str) -> str:
+    """Change all three settings at home.  Returns what SETTINGS must then give."""
+    commands = f"taskset -pc {SECOND} {pid} && renice -n 3 {pid} && prlimit --nofile=777:888 --pid {pid}"
+    home.run(["sh", "-c", commands], user="om")
+    return f"(3, [[{SECOND}]], (777, 888))"
+
+
+@pytest.mark.parametrize(
+    ("way", "step"),
+    [
+        ((3,), "home-ready"),
+        ((2, 3), "home-onward-ready"),
+        ((2, 3), "home-onward-committed"),
+        ((2, "home"), "home-returning"),
+        ((2, "home"), "home-refilled"),
+    ],
+)
+def test_settings_that_are_changed_during_a_move_are_kept(
+    home: Node, job: NodeProcess, way: tuple[int | str, ...], step: str
+) -> None:
+    for node in way[:-1]:
+        migrate(home, job, node)
+    with ThreadPoolExecutor(1) as thread:
+        with held(home, step) as reached:
+            moving = thread.submit(migrate, home, job, way[-1])
+            assert reached(moving.done)
+            expected = steer(home, job.pid)
+        moving.result()
+    home.wait_for(lambda: ask(job, SETTINGS) == expected, "the changes in the process")
+
+
+@pytest.mark.parametrize("node", [3, "home"])
+def test_settings_that_are_changed_just_before_a_move_are_kept(home: Node, job: NodeProcess, node: int | str) -> None:
+    migrate(home, job, 2)
+    ask(job, "__import__('resource').setrlimit(1, (1 << 30, 1 << 31))")
+    expected = steer(home, job.pid)
+    migrate(home, job, node)
+    home.wait_for(lambda: ask(job, SETTINGS) == expected, "the changes in the process")
+    assert ask(job, "__import__('resource').getrlimit(1)") == str((1 << 30, 1 << 31))
+
+
+def test_renice_reaches_a_child_that_has_just_been_forked_away(home: Node, job: NodeProcess) -> None:
+    migrate(home, job, 2)
+    child = ask(job, "(kid := child()).pid")
+    steer(home, child)
+    home.wait_for(lambda: ask(job, f"os.getpriority(os.PRIO_PROCESS, {child})") == "3", "the change in the child")
