@@ -33,6 +33,7 @@ from migrated.mfs.protocol.fuse_wire import (
 from migrated.mfs.protocol.new_files import CompilerOutputs
 from migrated.mfs.protocol.no_opens import HANDLE, NEEDS_HOME, parse_about_node, writing_handle
 from migrated.mfs.protocol.open_leases import open_report
+from migrated.mfs.protocol.write_behind import LATE_S
 
 _FOR_ATTRIBUTES: Final = frozenset({Opcode.LOOKUP, Opcode.GETATTR, Opcode.STATX})
 _ENDS_CONTENTS: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE, Opcode.SETATTR, Opcode.FORGET})
@@ -55,6 +56,7 @@ class CompilerMode(ProxyMode):
     """The kernel's only FLUSH goes to home, which answers that no more are to come."""
 
     may_be_late = numbers_jobs = True
+    late_write_s = LATE_S  # the output of a compilation that is killed is of no use
 
     def __init__(self, jobs: JobNumbers, held: HeldRequests, gate: OrderGate) -> None:
         super().__init__()

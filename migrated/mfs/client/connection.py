@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import errno
+import math
 import os
 import ssl
 import struct
@@ -310,7 +311,7 @@ class ProxyConnection:
         self._mode.acknowledged(node_id, write)
         start = self._out_end
         self._out_end = write_behind.append(self._out, start, start + len(write))
-        if not self._delay(self._out_end - start, now):
+        if not self._delay(self._out_end - start, now, self._mode.late_write_s):
             self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
 
     def _queue_late(self, message: bytes, now: float) -> None:
@@ -320,12 +321,12 @@ class ProxyConnection:
             self._write_behind.sent()
         self._delay(len(message), now)
 
-    def _delay(self, count: int, now: float) -> bool:
+    def _delay(self, count: int, now: float, late_s: float = LATE_S) -> bool:
         """Let the `count` bytes that were queued last be late, if that is allowed. Returns whether it is."""
         queued = self._out_end - self._out_start
         if not self._mode.may_be_late or queued - count > self._lazy_bytes or queued >= LATE_BYTES:
             return False
-        self._lazy_bytes, self._late_until_s = queued, self._late_until_s or now + LATE_S
+        self._lazy_bytes, self._late_until_s = queued, min(self._late_until_s or math.inf, now + late_s)
         return True
 
     def fail(self, error: int) -> None:

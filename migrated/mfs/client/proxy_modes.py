@@ -14,6 +14,7 @@ from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.locked_files import LockedFiles
 from migrated.mfs.protocol.new_files import NewFiles
 from migrated.mfs.protocol.open_leases import OpenLeaseCache, open_report
+from migrated.mfs.protocol.write_behind import LATE_WRITE_S
 
 
 class ProxyMode:
@@ -21,6 +22,7 @@ class ProxyMode:
 
     may_be_late = False
     """Whether acknowledged writes and closes may wait for the next request."""
+    late_write_s = LATE_WRITE_S
     numbers_jobs = False
     """Whether `complete` puts the number of its job into a request that changes something."""
 

@@ -23,6 +23,8 @@ from migrated.mfs.protocol.sequence import Counts
 from migrated.mfs.protocol.whole_writes import WHOLE_BYTES
 
 LATE_S, LATE_BYTES = 1.0, 256 << 10
+LATE_WRITE_S: Final = 0.02
+"""How long a write may wait for the next request, unless it is a compilation's.  A SIGKILL drops it meanwhile."""
 ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
 CREDIT_LIFETIME_S: Final = 0.25

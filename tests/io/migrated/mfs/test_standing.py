@@ -216,6 +216,23 @@ def test_a_late_write_reaches_home_when_asked_for_and_by_itself(tmp_path: Path) 
     in_lab(tmp_path, work)
 
 
+def test_a_late_write_waits_for_much_less_than_a_second(tmp_path: Path) -> None:
+    """A SIGKILL drops it meanwhile.  The best of many attempts counts, since the machine may be busy."""
+
+    def work() -> None:
+        with standing(), open(AWAY / "log", "wb", buffering=0) as log:
+            waits_s = []
+            for size in range(1, 21):
+                log.write(b"x")
+                began = time.monotonic()
+                if (HOME / "log").stat().st_size < size:  # else it had no credit, and has waited for home
+                    eventually(lambda size=size: (HOME / "log").stat().st_size == size, "the write did not arrive")
+                    waits_s.append(time.monotonic() - began)
+            assert min(waits_s) < 0.5
+
+    in_lab(tmp_path, work)
+
+
 def test_a_warm_job_needs_no_answer_from_home(tmp_path: Path) -> None:
     def job() -> None:
         assert Path("header").read_bytes() == b"text"
