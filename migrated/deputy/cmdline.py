@@ -53,7 +53,7 @@ def show_names(record: Deputy, names: Names) -> None:
         if present.line != wanted.line:
             line = record.code + _LINE_AT
             deputy.write(line, wanted.line)
-            _point_at(deputy, record, line, line + len(wanted.line))
+            change_layout(deputy, record, (line, line + len(wanted.line)))
         deputy.write(record.code + _SCRATCH_AT, wanted.name + b"\0")
         deputy.call(Call.PRCTL, _PR_SET_NAME, record.code + _SCRATCH_AT)
 
@@ -64,13 +64,19 @@ def show_names(record: Deputy, names: Names) -> None:
 def show_own_arguments(deputy: Tracee, record: Deputy) -> None:
     """Point the kernel back at the original command line of a prepared deputy. Raises OSError, ProcessGone."""
     if argument_range(record.pid)[0] == record.code + _LINE_AT:
-        _point_at(deputy, record, *record.arguments)
+        change_layout(deputy, record, record.arguments)
 
 
-def _point_at(tracee: Tracee, deputy: Deputy, start: int, end: int) -> None:
-    """Set the address range of the command line. PR_SET_MM_MAP sets the whole layout, so pass the rest unchanged."""
-    stat = read_stat(deputy.pid)
+def change_layout(
+    tracee: Tracee, deputy: Deputy, line: tuple[int, int], stack: tuple[int, int, int] | None = None
+) -> None:
+    """Set the address range of a prepared deputy's command line. Raises OSError, ProcessGone.
+
+    `stack`: a new address of its stack, and the range of its environment.
+    """
+    stat = read_stat(deputy.pid)  # PR_SET_MM_MAP sets the whole layout, so pass the rest unchanged
+    stack_start, *environment = stack or (stat.startstack, stat.env_start, stat.env_end)
     layout = [stat.startcode, stat.endcode, stat.start_data, stat.end_data, stat.start_brk]
-    layout += [tracee.call(Call.BRK, 0), stat.startstack, start, end, stat.env_start, stat.env_end]
+    layout += [tracee.call(Call.BRK, 0), stack_start, *line, *environment]
     tracee.write(deputy.code + _SCRATCH_AT, _MAP.pack(*layout, 0, 0, -1))  # no auxiliary vector, no executable
     tracee.call(Call.PRCTL, _PR_SET_MM, _PR_SET_MM_MAP, deputy.code + _SCRATCH_AT, _MAP.size, 0)

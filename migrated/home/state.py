@@ -232,6 +232,10 @@ class HomeState:
         return self.request.is_recall
 
     @property
+    def is_filling_deputies(self) -> bool:
+        return self.request.fills_deputies
+
+    @property
     def failed_recall(self) -> str:
         """The sentence about the first recall for which the job waits; empty if there is none."""
         return next(iter(self.failed_recalls.values()), "")
@@ -310,6 +314,13 @@ class HomeState:
 
     def linger(self, job: Callable[[], Awaitable[None]]) -> None:
         self.lingering.append(job)
+
+    def renew_proxy_child(self) -> None:
+        assert self.session is not None
+        for message in self.remote_children.signals():
+            self.session.link.post(message)
+        self.remote_children.close()
+        self.remote_children.ensure_proxy()
 
     def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
         deputies = self.deputies

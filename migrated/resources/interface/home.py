@@ -164,6 +164,10 @@ class Home(Protocol):
         """Whether the move in progress is a recall."""
 
     @property
+    def is_filling_deputies(self) -> bool:
+        """Whether the deputies hold pages of a return that is in progress."""
+
+    @property
     def relays(self) -> HomeRelays:
         """The descriptors that stay at home and are relayed."""
 
@@ -208,6 +212,9 @@ class Home(Protocol):
 
     def linger(self, job: Callable[[], Awaitable[None]]) -> None:
         """Run `job` for a process that has returned, once everything else is closed.  The shim exits after it."""
+
+    def renew_proxy_child(self) -> None:
+        """The root's deputy has called execve(2).  Its proxy child, if any, still shows the former program."""
 
     def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
         """Close these descriptors, given by PID, in the deputies."""

@@ -1,4 +1,4 @@
-"""Reports changes of a body's name and command line to home."""
+"""Reports changes of a body's name, command line and program to home."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from typing import ClassVar
 from migrated.core.errors import ProcessGone
 from migrated.core.syscall_table import numbers_of
 from migrated.deputy.cmdline import Names, read_names
+from migrated.inplace.shown_program import program_start, read_running_program
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
-from migrated.resources.names.messages import NamesChanged
+from migrated.resources.names.messages import NamesChanged, ProgramLasts
 from omprotocol.rhythm import BEAT_S
 
 _POLL_S = 2 * BEAT_S
@@ -29,6 +30,8 @@ class GuestNames(GuestSide):
         self._has_arrived = False
         self._reported: dict[int, Names] = {}
         self._new_programs = 0
+        self._starts: dict[int, tuple[tuple[int, int], int]] = {}
+        """By PID on this machine: the `program_start`, and how many polls have found it."""
 
     def at_barrier(self, arrival: Arrival) -> None:
         self._has_arrived = True  # the earlier calls are CRIU's
@@ -44,18 +47,36 @@ class GuestNames(GuestSide):
             await self.guest.idle.next_poll(_POLL_S)
             before = self._new_programs
             # In a thread: a body may hold its mmap lock while it waits for home's files.
-            present = await asyncio.to_thread(self._read, self.guest.jail.pids())
+            present, programs = await asyncio.to_thread(self._poll, self.guest.jail.pids())
+            for message in programs:
+                self.guest.link.post(message)
             if before == self._new_programs:  # or they may be older than those reported
                 self._report(present)
                 self._reported = present
+
+    def _poll(self, host_pids: Collection[int]) -> tuple[dict[int, Names], list[ProgramLasts]]:
+        """A program is reported at its second poll, because showing it takes home longer than a brief one runs."""
+        before, self._starts, programs = self._starts, {}, []
+        for host_pid in host_pids:
+            with contextlib.suppress(ProcessGone, OSError):  # its exit is reported elsewhere
+                start, (known, polls) = program_start(host_pid), before.get(host_pid, (None, 0))
+                polls = polls + 1 if start == known else 1
+                if polls == 2 and self._has_deputy(pid := innermost_id(host_pid)):
+                    programs.append(ProgramLasts(pid, read_running_program(host_pid)))
+                self._starts[host_pid] = start, polls
+        return self._read(host_pids), programs
+
+    def _has_deputy(self, pid: int) -> bool:
+        return pid == self.guest.spec.pid or pid in self.guest.jail.spec.start_ticks
 
     def _read(self, host_pids: Iterable[int]) -> dict[int, Names]:
         found = {}
         for host_pid in host_pids:
             with contextlib.suppress(ProcessGone, OSError):  # its exit is reported elsewhere
                 pid = innermost_id(host_pid)
-                has_deputy = pid == self.guest.spec.pid or pid in self.guest.jail.spec.start_ticks
-                if has_deputy and (names := read_names(host_pid)).line != b"\0":  # empty during an exec or exit
+                if (
+                    self._has_deputy(pid) and (names := read_names(host_pid)).line != b"\0"
+                ):  # empty during an exec or exit
                     found[pid] = names
         return found
 

@@ -1,8 +1,9 @@
-"""The message that carries a body's name and command line."""
+"""The messages that carry a body's name, command line and program."""
 
 from __future__ import annotations
 
 from migrated.deputy.cmdline import Names
+from migrated.inplace.shown_program import RunningProgram
 from migrated.wire.messages import Message
 
 
@@ -12,3 +13,11 @@ class NamesChanged(Message, tag="Named"):
     is_effect = False
     pid: int
     names: Names
+
+
+class ProgramLasts(Message, tag="ProgramLasts"):
+    """Guest to home: the body of `pid` has run this program for some time.  Also sent after arrival."""
+
+    is_effect = False
+    pid: int
+    program: RunningProgram

@@ -7,10 +7,11 @@ import contextlib
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.deputy.cmdline import read_names
+from migrated.inplace.shown_program import read_running_program
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.placed_home import JobStart, PlacerSide
 from migrated.resources.names.home_side import HomeNames
-from migrated.resources.names.messages import NamesChanged
+from migrated.resources.names.messages import NamesChanged, ProgramLasts
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallWanted
 
@@ -31,8 +32,13 @@ class PlacerNames(PlacerSide, HomeNames):
         """No recall is tried."""
 
     def handle(self, message: Message, session: Session) -> None:
-        assert isinstance(message, NamesChanged)
-        with contextlib.suppress(ProcessGone):
-            if not self.home.deputies and message.names != read_names(self.home.pid):
+        with contextlib.suppress(ProcessGone, OSError):
+            if not self.home.deputies and self._is_new(message):
                 self.placement.need_deputy()
         super().handle(message, session)
+
+    def _is_new(self, message: Message) -> bool:
+        if isinstance(message, ProgramLasts):
+            return message.program.path != read_running_program(self.home.pid).path
+        assert isinstance(message, NamesChanged)
+        return message.names != read_names(self.home.pid)

@@ -422,6 +422,29 @@ def test_a_file_that_a_job_has_closed_can_be_executed_while_it_is_away(rare: Fau
         assert process.wait() == 0
 
 
+def test_a_job_is_recovered_into_the_program_of_its_point(rare: FaultLab) -> None:
+    program = """import os, threading, time
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+print("ready", flush=True)
+while not os.path.exists(f"/tmp/exec-{os.getpid()}"):
+    time.sleep(0.05)
+os.execv("/bin/bash", ["bash", "-c", "until test -e /tmp/end-$$; do :; done; exit 7"])
+"""
+    with rare.home.popen([PYTHON, "-c", program], user="om", stdout=PIPE) as process:
+        assert read_line(process) == "ready"
+        ask(rare.home, "migrate", pid=process.pid, to=2)
+        exe, start = (rare.home.path_of(path) for path in (f"/proc/{process.pid}/exe", f"/tmp/exec-{process.pid}"))
+        start.touch()
+        rare.home.wait_for(lambda: exe.readlink().name == "bash", "the later program")
+        start.unlink()
+        with silent_host(rare):
+            rare.home.run(["mosctl", "recover", str(process.pid)], user="om")
+        assert exe.readlink().name.startswith("python")
+        rare.home.path_of(f"/tmp/end-{process.pid}").touch()
+        start.touch()
+        assert process.wait() == 7
+
+
 def test_a_job_is_recovered_after_its_deputy_has_closed_a_file(rare: FaultLab) -> None:
     with having_written_a_program(rare) as (process, where):
         assert "/program" not in rare.home.run(["ls", "-l", f"/proc/{process.pid}/fd"]).stdout

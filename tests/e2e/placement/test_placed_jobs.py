@@ -288,6 +288,17 @@ def test_the_deputy_shows_the_name_of_a_later_program(home: Node) -> None:
         home.wait_for(lambda: Path(f"/proc/{process.host_pid}/comm").read_text() == "sleep\n", "the new name", 20)
 
 
+def test_a_new_program_shows_at_home(home: Node) -> None:
+    with placed_shell(home) as process:
+        assert ask(process, "echo going; exec env -i A=b /bin/cat") == "going"
+        environ = home.path_of(f"/proc/{process.pid}/environ")
+        home.wait_for(lambda: environ.read_bytes() == b"A=b\0", "the new environment")
+        assert environ.with_name("exe").readlink().name == "cat"
+        assert ask(process, "42") == "42"
+        home.run(["migrate", str(process.pid), "home"])
+        assert ask(process, "43") == "43"
+
+
 def test_renice_reaches_the_body(home: Node) -> None:
     with placed_shell(home) as process:
         home.run(["renice", "7", str(process.pid)])

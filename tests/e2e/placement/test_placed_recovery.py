@@ -133,6 +133,16 @@ def test_inherited_offsets_and_signal_settings_are_those_of_the_exec(lab: Placed
         assert job.files()["out"] == f"head\n2\n3\n{job.files()['sig']}"
 
 
+def test_a_job_whose_deputy_shows_a_later_program_starts_again(lab: PlacedLab) -> None:
+    with placed(lab, f"echo once >> log; exec bash -c {shlex.quote(COMPUTE)}") as job:
+        exe = lab.home.path_of(f"/proc/{job.process.pid}/exe")
+        lab.home.wait_for(lambda: exe.readlink().name == "bash", "the later program")
+        end_standing_jail(lab)
+        job.until_recovered()
+        assert job.finish() == (0, b"")
+        assert job.files() == {"log": "once\n"}
+
+
 def test_a_job_that_locks_and_maps_its_own_new_files_is_recovered(lab: PlacedLab) -> None:
     program = (
         "import fcntl, mmap, os; notes, module = open('a.gcno', 'x'), open('m.gcm~', 'x+'); module.truncate(1); "

@@ -1,0 +1,57 @@
+"""`exe` and `environ` of a deputy follow the programs that its body starts."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from omlab.node import Node
+from omlab.process import NodeProcess
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+
+SHELL = os.path.realpath("/bin/sh")
+JOB = """\
+import os, shutil, subprocess, sys, threading
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+ANSWERS = ["sh", "-c", 'echo started; while read line; do eval "$line"; done']
+print("ready", flush=True)
+for line in iter(sys.stdin.readline, ""):
+    print(eval(line), flush=True)
+"""
+
+
+def shown(home: Node, pid: int | str) -> tuple[str, bytes]:
+    return os.readlink(home.path_of(f"/proc/{pid}/exe")), home.path_of(f"/proc/{pid}/environ").read_bytes()
+
+
+def become_shell(home: Node, job: NodeProcess) -> None:
+    assert ask(job, "os.execve('/bin/sh', ANSWERS, {'NEW': 'x' * 9000})") == "started"
+    home.wait_for(lambda: shown(home, job.pid) == (SHELL, b"NEW=" + b"x" * 9000 + b"\0"), "the new program")
+
+
+@pytest.mark.parametrize("way", [("home",), (3, "home", 2)])
+def test_the_root_shows_its_new_program_and_moves_on(home: Node, way: tuple[int | str, ...]) -> None:
+    with start(home, PYTHON, "-c", JOB, user="om") as job:
+        migrate(home, job, 2)
+        ask(job, "subprocess.call('true')")  # so that it has a proxy child
+        become_shell(home, job)
+        assert str(job.pid) in home.run(["pidof", SHELL]).stdout.split()
+        assert home.path_of(f"/proc/{job.pid}/cmdline").read_bytes().startswith(b"sh\0-c\0echo started")
+        for node in way:
+            migrate(home, job, node)
+            assert ask(job, "echo ${#NEW} $(readlink /proc/$$/exe)") == f"9000 {SHELL}"
+        assert ask(job, "exit 7") == ""
+        assert job.wait() == 7
+
+
+def test_a_child_shows_a_program_of_the_system_and_keeps_none_of_the_user_busy(home: Node) -> None:
+    with start(home, PYTHON, "-c", JOB, user="om") as job:
+        migrate(home, job, 2)
+        path = ask(job, f"shutil.copy('/bin/cat', '/tmp/cat-{job.pid}')")
+        ask(job, f"(own := subprocess.Popen('{path}', stdin=-1)).pid")
+        child = ask(job, "(child := subprocess.Popen('/bin/cat', stdin=-1, stdout=-1, env={'A': 'b'})).pid")
+        home.wait_for(lambda: shown(home, child) == (os.path.realpath("/bin/cat"), b"A=b\0"), "the child's program")
+        assert ask(job, f"own.communicate() and shutil.copy('/bin/true', '{path}')") == path
+        migrate(home, job, "home")
+        assert ask(job, "child.communicate(b'42')[0]") == "b'42'"
