@@ -32,6 +32,7 @@ from migrated.probe.maps import read_status, read_threads
 from migrated.probe.progress import HelperWork, own_helpers, own_threads
 from migrated.probe.status import state_of
 from migrated.processors.on_host import GuestTracing
+from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_table import GuestRelays
 from migrated.resources.interface.guest_side import Arrival, Departure, GuestSide, Severity
 from migrated.wire.fault_points import fault_point
@@ -123,6 +124,10 @@ class GuestState:
                 if state_of(pid) not in "ZX":
                     found[innermost_id(pid)] = pid
         return found
+
+    def adjust_program(self, tracee: Tracee) -> None:
+        for kind in self.kinds:
+            kind.adjust_program(tracee)
 
     def recall(
         self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None

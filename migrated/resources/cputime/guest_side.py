@@ -26,6 +26,11 @@ class GuestCpuTime(GuestSide):
             if (number := innermost_tid(f"/proc/{pid}")) in self._accounts and tracees[0].is_64_bit:
                 write_account(tracees[0], number, self._accounts[number], may_hook=not arrival.is_confined)
 
+    def adjust_program(self, tracee: Tracee) -> None:
+        """An execve(2) keeps the CPU time, but not the account in the process's memory."""
+        if (number := innermost_tid(f"/proc/{tracee.tid}")) in self._accounts and tracee.is_64_bit:
+            write_account(tracee, number, self._accounts[number], may_hook=True)
+
     def correct_stat(self, pid: int, fields: list[str]) -> None:
         add_account(pid, fields)
 

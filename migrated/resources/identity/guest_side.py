@@ -64,7 +64,7 @@ class GuestIdentity(GuestSide):
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
         elif call.number == SET_TID_ADDRESS and self._emulator is not None:
-            self._programs.take(listener, call, self._identities)
+            self._programs.take(listener, call, self._identities, self.guest.adjust_program)
         elif call.number == Call.RT_SIGACTION and self._emulator is not None:
             take_sigaction(self.guest, listener, call)
         else:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -27,19 +28,22 @@ from migrated.resources.identity.privileged_programs import forbidden_code, star
 
 _log = logging.getLogger(__name__)
 SET_TID_ADDRESS: Final = 218
+Adjust = Callable[[Tracee], None]
 
 
 class NewPrograms(PendingSyscalls):
     """Answers set_tid_address(2) for one guest."""
 
-    def take(self, listener: int, call: InterceptedCall, identities: Identities) -> None:
+    def take(self, listener: int, call: InterceptedCall, identities: Identities, adjust: Adjust) -> None:
         """Start a task that lets the call run and hooks its caller."""
-        hook = partial(hook_new_program, call=call, identities=identities)
+        hook = partial(hook_new_program, call=call, identities=identities, adjust=adjust)
         self._begin(listener, lambda copy: asyncio.to_thread(hook, copy), "new program")
 
 
-def hook_new_program(listener: int, call: InterceptedCall, identities: Identities) -> None:
-    """Let a call of set_tid_address(2) run, and hook its caller.  Blocks."""
+def hook_new_program(
+    listener: int, call: InterceptedCall, identities: Identities, adjust: Adjust | None = None
+) -> None:
+    """Let a call of set_tid_address(2) run, and hook its caller.  `adjust` then gets a new program too.  Blocks."""
     traced: list[Tracee] = []
     try:
         try:
@@ -57,6 +61,8 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
                     start_again_at_home(tracee, mappings, forbidden, why)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
+                if adjust is not None:
+                    adjust(tracee)
             cover_new_program(call.tid)
     except (OSError, ProcessGone) as error:
         _log.debug("identity.not_hooked", extra={"host_pid": call.tid, "why": str(error)})

@@ -59,6 +59,9 @@ class Guest(Protocol):
     def cleanup(self) -> contextlib.ExitStack:
         """Holds what the kinds have opened.  It is closed when the jail is gone."""
 
+    def adjust_program(self, tracee: Tracee) -> None:
+        """Call `GuestSide.adjust_program` of every kind."""
+
     def recall(
         self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None
     ) -> None:
@@ -227,6 +230,9 @@ class GuestSide:
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         """Return True if this kind will answer the intercepted call.  If no kind does, the kernel runs the call."""
         return False
+
+    def adjust_program(self, tracee: Tracee) -> None:
+        """In a thread: a process of a moved tree is stopped at the start of a program, and has only one thread."""
 
     def correct_stat(self, pid: int, fields: list[str]) -> None:
         """In a thread: correct the fields after the name that a process of this machine reads in its /proc/PID/stat."""

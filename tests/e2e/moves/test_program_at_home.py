@@ -1,4 +1,4 @@
-"""`exe` and `environ` of a deputy follow the programs that its body starts."""
+"""A program that a body starts shows in its deputy, and has the CPU time that the process has used so far."""
 
 from __future__ import annotations
 
@@ -55,3 +55,12 @@ def test_a_child_shows_a_program_of_the_system_and_keeps_none_of_the_user_busy(h
         assert ask(job, f"own.communicate() and shutil.copy('/bin/true', '{path}')") == path
         migrate(home, job, "home")
         assert ask(job, "child.communicate(b'42')[0]") == "b'42'"
+
+
+def test_a_program_that_starts_away_has_the_cpu_time_of_its_process(home: Node) -> None:
+    with start(home, PYTHON, "-c", JOB, user="om") as job:
+        ask(job, "all(iter(lambda: os.times().user < 1, False))")
+        migrate(home, job, 2)
+        told = "import os, time; print(time.process_time(), sum(os.times()[:2]))"
+        used_s = ask(job, f"os.execv(sys.executable, [sys.executable, '-c', {told!r}])").split()
+        assert list(map(float, used_s)) == pytest.approx([1.4, 1.4], abs=0.4)
