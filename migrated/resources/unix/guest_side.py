@@ -231,7 +231,7 @@ class GuestUnix(GuestSide):
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         if isinstance(departure.answer, Captured):
             relayed, known = departure.answer.links.values(), self._namespace.sockets.known()
-            sockets = read_sockets(departure.files, relayed, known, self._passing)
+            sockets = read_sockets(departure.files, relayed, known, self._passing, self._peers.known)
             fits = departure.reserve(part for one in sockets for part in one.parts)
             departure.answer.add(InternalSockets(sockets if fits else []))
         else:

@@ -9,25 +9,32 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Callable, Container, Iterable, Mapping
+import struct
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from migrated.core.x86 import Call
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import hurried, run_in_deputy
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside, open_current
+from migrated.linux.procfs import innermost_id
 from migrated.linux.socket_options import read_options, set_options
 from migrated.probe.sockets.peek import peek_queue
 from migrated.probe.sockets.state import copy_socket
 from migrated.probe.sockets.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
+from migrated.ptrace.tracee import Tracee
 from migrated.relay.ancillary import rights
 from migrated.relay.home_end import socket_of
 from migrated.relay.socket_ends import enlarge_send_buffer
-from migrated.resources.unix.details import connection_name
-from migrated.resources.unix.messages import InternalSocket
+from migrated.resources.unix.details import connection_name, credentials_of
+from migrated.resources.unix.messages import InternalSocket, Peer
 from migrated.resources.unix.unreachable_names import UnreachableNames
+from omprotocol.errors import MosixError
 
 if TYPE_CHECKING:  # it imports both sides of a move, which the restart of a checkpoint would wait for
     from migrated.resources.unix.in_flight import PassingQueue
@@ -41,11 +48,12 @@ def read_sockets(
     others: Container[str],
     known: Mapping[int, UnixSocket],
     passing: Mapping[str, PassingQueue] | None = None,
+    peers: Mapping[str, Peer] | None = None,
 ) -> list[InternalSocket]:
     """The state of a stopped tree's internal sockets, except the links in `others`.
 
     `files`: by PID.  `known`: all sockets of its namespace, by inode.  `passing`: by link, the queues that hold
-    descriptors.
+    descriptors.  `peers`: by link, the peers that the kernel reports wrongly.
     """
     holders = {file.inode: (pid, file) for pid, entries in files.items() for file in entries if file.kind == "socket"}
     found = []
@@ -77,7 +85,14 @@ def read_sockets(
             peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
             options, name = read_options(sock), connection_name(sock)
             found.append(InternalSocket(file.link, peer, sock.type, parts, one.shutdown, options, name, passed))
+            found[-1].peer_pid = peers[file.link][0] if peers and file.link in peers else _peer_pid(sock)
     return found
+
+
+def _peer_pid(sock: socket.socket) -> int:
+    with contextlib.suppress(OSError):  # it has none, or that has ended
+        return innermost_id(credentials_of(sock)[0])
+    return 0
 
 
 def _send_again(sock: socket.socket, pid: int, peer_fd: int, datagrams: list[bytes]) -> None:
@@ -93,9 +108,17 @@ class RecreatedSockets:
     """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them.
 
     `directory`: a private directory to create.  A pair that holds descriptors stays empty until `pass_descriptors`.
+    `deputies`: by PID, those that can make a pair, so that SO_PEERCRED names the same process as before.
     """
 
-    def __init__(self, sockets: Iterable[InternalSocket], user: Credentials, directory: Path) -> None:
+    def __init__(
+        self,
+        sockets: Iterable[InternalSocket],
+        user: Credentials,
+        directory: Path,
+        deputies: Mapping[int, Deputy] | None = None,
+    ) -> None:
+        self._deputies = deputies or {}
         self._held = contextlib.ExitStack()
         self._names = UnreachableNames(directory)
         self._held.callback(self._names.close)
@@ -143,7 +166,7 @@ class RecreatedSockets:
             self._make_unconnected(one, user)
             return
         names = one.name, other.name if other is not None else b""
-        first, second = map(self._held.enter_context, _pair(one.type, names, user))
+        first, second = map(self._held.enter_context, _pair(one.type, names, user, self._deputies.get(one.peer_pid)))
         for end, name in zip((first, second), names, strict=True):
             self._names.give(end, name)
         if one.passed or (other is not None and other.passed):
@@ -171,15 +194,28 @@ def _fill_pair(
         _set(second, other)
 
 
-def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials) -> tuple[socket.socket, socket.socket]:
+def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials, maker: Deputy | None) -> Sequence[socket.socket]:
     """A pair for `names`.  For an abstract name it gets a network namespace of its own, in which that is free."""
     with contextlib.ExitStack() as held:
         if any(name.startswith(b"\0") for name in names):
             held.callback(os.close, own := open_current())
             held.enter_context(inside(own))  # returns to this namespace
             syscalls.unshare(syscalls.CLONE_NEWNET)
+        elif maker is not None:
+            with contextlib.suppress(OSError, MosixError), hurried(maker.pid):  # it has ended, or has no room
+                return run_in_deputy(maker.pid, maker, partial(_pair_of_deputy, kind, maker.stack))
         with acting_as(user):
             return socket.socketpair(socket.AF_UNIX, kind)
+
+
+def _pair_of_deputy(kind: int, scratch: int, deputy: Tracee) -> list[socket.socket]:
+    deputy.call(Call.SOCKETPAIR, socket.AF_UNIX, kind | socket.SOCK_CLOEXEC, 0, scratch)
+    numbers = struct.unpack("ii", deputy.read(scratch, 8))
+    try:
+        return [copy_socket(deputy.tid, fd) for fd in numbers]
+    finally:
+        for fd in numbers:
+            deputy.call(Call.CLOSE, fd)
 
 
 def send_unread(sender: socket.socket, parts: Iterable[bytes], passed: Mapping[int, list[int]]) -> None:

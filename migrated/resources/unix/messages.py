@@ -98,6 +98,7 @@ class InternalSocket(msgspec.Struct):
 
     `peer`: the link of the other end; "" if that is closed, None if it was never connected.  `shutdown`: see
     UnixSocket.  `name`: see `details.connection_name`.  `passed`: the descriptors that come with a part, by its index.
+    `peer_pid`: what SO_PEERCRED reports in the tree; 0 if that is not known.
     """
 
     link: str
@@ -108,6 +109,7 @@ class InternalSocket(msgspec.Struct):
     options: list[Option]
     name: bytes = b""
     passed: dict[int, list[OpenFile]] = {}
+    peer_pid: int = 0
 
 
 class InternalSockets(Section):

@@ -65,7 +65,7 @@ class ReturningUnix(ReturnSide):
         if any(file.shared is not None and file.shared not in held for file in self._passed):
             raise BadMessage("a descriptor in flight is not the tree's")
         user, names = self.home.user, self.home.work_dir / "names"
-        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names)
+        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names, self.home.all_deputies)
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
             self._pairs[link] = replace_socket(self._relays[link], link, data, options, names)

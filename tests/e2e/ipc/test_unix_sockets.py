@@ -74,3 +74,20 @@ def test_no_connection_is_refused_because_the_client_is_moved(home: Node) -> Non
             assert ask(caller, "begin") == "calls"
             migrate(home, caller, place, "om")
             assert ask(caller, "end") == "[]", f"on the way to {place}"
+
+
+PAIRS = """import os, socket, struct, sys
+peer = lambda end: struct.unpack("3i", end.getsockopt(1, socket.SO_PEERCRED, 12))[0]
+print("ready", flush=True)
+for line in iter(sys.stdin.readline, ""):
+    print(eval(line), flush=True)
+"""
+
+
+def test_a_pair_names_its_maker_as_the_peer_after_a_return(home: Node) -> None:
+    with start(home, PYTHON, "-c", PAIRS, user="om") as job:
+        ask(job, "(early := socket.socketpair())")
+        migrate(home, job, 2)
+        ask(job, "(late := socket.socketpair(type=socket.SOCK_DGRAM)), late[0].send(b'unread')")
+        migrate(home, job, "home")
+        assert ask(job, "set(map(peer, (*early, *late))), late[1].recv(9)") == f"({{{job.pid}}}, b'unread')"
