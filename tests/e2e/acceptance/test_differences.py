@@ -102,8 +102,9 @@ CASES = {
     ],
     "program-at-home": [
         "0",
-        "os.execv('/bin/sh', ['sh', '-c', 'echo started; read line'])",
-        "$ test /proc/PID/exe -ef /bin/sh",
+        "os.system(f'cp /bin/sleep {path}')",
+        "(child := os.fork()) or (libc.prctl(1, 9), os.execv(path, ['sleep', '99']))",
+        "$ sleep 2; test /proc/ANSWER/exe -ef /tmp/PARENT",
     ],
     "limit-at-home": ["0", "resource.setrlimit(7, (777, 777))", "$ grep -qw 777 /proc/PID/limits"],
     "code-pages": ["0", "' r-xp 00000000 00:00 0 \\n' not in open('/proc/self/maps').read()"],
@@ -170,9 +171,10 @@ CASES = {
         "os.fstat(ends[1]).st_rdev == device",
     ],
     "peer-pid": [
-        "(ends := socket.socketpair())",
+        "(s := socket.socket(socket.AF_UNIX)).connect('/tmp/peer')",
+        "select.select([s], [], [])",
         "$ migrate PID home",
-        "struct.unpack('3i', ends[0].getsockopt(1, socket.SO_PEERCRED, 12))[0] == os.getpid()",
+        "struct.unpack('3i', s.getsockopt(1, socket.SO_PEERCRED, 12))[0] == SERVER",
     ],
     "socket-name": [
         "(s := socket.socket(socket.AF_UNIX)).bind(name := '/tmp/..' + path), s.connect('/tmp/peer'), s.recv(99)",
