@@ -41,7 +41,7 @@ class Debuggers:
     def __init__(self, migration: Migration) -> None:
         self._migration = migration
         self._maps: dict[str, int] = {}
-        """By path, the open `maps` of each watched deputy and of its main thread, which keep the marked inodes alive."""
+        """By path, the open `maps` of each watched deputy and its main thread, which keep the marked inodes alive."""
         self._debugged: set[int] = set()
         """The deputies whose debugger has been told, until their job is at home."""
 
