@@ -51,10 +51,14 @@ def merged_glibc(mappings: Iterable[Mapping]) -> Mapping | None:
 
 
 def relocated_constants(mappings: list[Mapping]) -> list[Mapping]:
-    """The last read-only mapping (RELRO) of the loader, or of a static program, if there is one."""
-    name = next((one.name for one in library_code(mappings, with_constants=True)[-1:]), None)
-    parts = [one for one in mappings if one.name == name and one.flags == "r--p"]
-    return [one for one in parts if one.end - one.start <= _SEARCHED_BYTES][-1:]
+    """The last read-only mapping (RELRO) of the loader, or of a static program, if there is one.
+
+    Also the loader's writable mappings, of which that is a part until it has relocated the program.
+    """
+    name = next((one.name for one in library_code(mappings, with_constants=True)[-1:]), "")
+    parts = [one for one in mappings if name and one.name == name and one.flags == "r--p"]
+    data = [one for one in mappings if one.name == name and one.flags == "rw-p" and _LOADER.search(name)]
+    return [one for one in parts if one.end - one.start <= _SEARCHED_BYTES][-1:] + data
 
 
 def _code(mappings: Iterable[Mapping]) -> list[Mapping]:

@@ -9,6 +9,7 @@ from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
 from migrated.resources.cputime.counters import accounts_for, add_account, heads, tree_usage
+from migrated.resources.cputime.hooks import has_found_clock
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.cputime.times import Account, Times
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -28,7 +29,8 @@ class GuestCpuTime(GuestSide):
 
     def adjust_program(self, tracee: Tracee) -> None:
         """An execve(2) keeps the CPU time, but not the account in the process's memory."""
-        if (number := innermost_tid(f"/proc/{tracee.tid}")) in self._accounts and tracee.is_64_bit:
+        number = innermost_tid(f"/proc/{tracee.tid}")
+        if number in self._accounts and tracee.is_64_bit and has_found_clock(tracee):
             write_account(tracee, number, self._accounts[number], may_hook=True)
 
     def correct_stat(self, pid: int, fields: list[str]) -> None:

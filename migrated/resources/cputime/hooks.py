@@ -47,8 +47,7 @@ def install_hooks(tracee: Tracee, mappings: list[Mapping]) -> int | None:
     code = next(iter(library_code(mappings, with_constants=True)), None)
     if code is None or not tracee.is_64_bit or not (sites := _sites(code, tracee.read)):
         return None
-    vdso_address, vdso = linked_vdso(tracee.tid, mappings)
-    clock = struct.pack("=Q", vdso_address + clock_offset(vdso))
+    clock = _kernels_clock(tracee.tid, mappings)
     page = address_near(mappings, code, _SIZE_BYTES)
     try:
         tracee.prepare()
@@ -65,6 +64,17 @@ def install_hooks(tracee: Tracee, mappings: list[Mapping]) -> int | None:
     for address, data in changes.items():
         tracee.write(address, data)
     return page + PAGE_BYTES
+
+
+def has_found_clock(tracee: Tracee) -> bool:
+    """Whether a program that is just starting has its pointer to the vDSO's clock_gettime.  A static one has not."""
+    mappings = read_layout(tracee.tid)
+    return bool(_pointers(mappings, tracee.read, _kernels_clock(tracee.tid, mappings)))
+
+
+def _kernels_clock(pid: int, mappings: list[Mapping]) -> bytes:
+    vdso_address, vdso = linked_vdso(pid, mappings)
+    return struct.pack("=Q", vdso_address + clock_offset(vdso))
 
 
 def _sites(code: Mapping, read: Read) -> list[Site]:
@@ -84,7 +94,7 @@ def search_own_library() -> None:
 
 
 def _pointers(mappings: list[Mapping], read: Read, value: bytes) -> list[int]:
-    """The aligned addresses that hold `value` in the loader's last read-only mapping (RELRO)."""
+    """The aligned addresses that hold `value` in `relocated_constants`."""
     found = []
     for one in relocated_constants(mappings):
         content, at = read(one.start, one.end - one.start), -1

@@ -59,7 +59,7 @@ def test_a_child_shows_a_program_of_the_system_and_keeps_none_of_the_user_busy(h
 
 def test_a_program_that_starts_away_has_the_cpu_time_of_its_process(home: Node) -> None:
     with start(home, PYTHON, "-c", JOB, user="om") as job:
-        ask(job, "all(iter(lambda: os.times().user < 1, False))")
+        ask(job, "all(iter(lambda: sum(os.times()[:2]) < 1.1, False))")
         migrate(home, job, 2)
         told = "import os, time; print(time.process_time(), sum(os.times()[:2]))"
         used_s = ask(job, f"os.execv(sys.executable, [sys.executable, '-c', {told!r}])").split()
