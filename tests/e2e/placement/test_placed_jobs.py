@@ -16,6 +16,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PYTHON, ask, read_line
+from tests.support.clusters import ask as ask_daemon
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.placed_lab import PLACING, wait_until_placing
 from tests.support.shell_screen import PROMPT, Screen
@@ -297,6 +298,12 @@ def test_a_new_program_shows_at_home(home: Node) -> None:
         assert ask(process, "42") == "42"
         home.run(["migrate", str(process.pid), "home"])
         assert ask(process, "43") == "43"
+
+
+def test_its_host_lists_it_under_the_name_of_its_user(lab: Cluster, home: Node) -> None:
+    with placed_shell(home) as process:
+        rows = ask_daemon(lab.nodes[2], "process.table", guests="only")["rows"]
+        assert [row["user"] for row in rows if row["home_pid"] == process.pid] == [USER]
 
 
 def test_renice_reaches_the_body(home: Node) -> None:
