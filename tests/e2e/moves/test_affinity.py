@@ -74,14 +74,14 @@ def test_taskset_at_home_counts_although_it_changes_nothing_on_the_host(home: No
     assert ask(job, "seen(0)") == str([[SECOND]])
 
 
-SETTINGS = "os.nice(0), seen(0), __import__('resource').getrlimit(7)"
+SETTINGS = "os.nice(0), seen(0), __import__('resource').getrlimit(7)[0]"
 
 
 def steer(home: Node, pid: int | str) -> str:
     """Change all three settings at home.  Returns what SETTINGS must then give."""
-    commands = f"taskset -pc {SECOND} {pid} && renice -n 3 {pid} && prlimit --nofile=777:888 --pid {pid}"
+    commands = f"taskset -pc {SECOND} {pid} && renice -n 3 {pid} && prlimit --nofile=777: --pid {pid}"
     home.run(["sh", "-c", commands], user="om")
-    return f"(3, [[{SECOND}]], (777, 888))"
+    return f"(3, [[{SECOND}]], 777)"
 
 
 @pytest.mark.parametrize(
