@@ -68,6 +68,7 @@ def test_a_message_for_home_is_an_effect_unless_it_is_known_to_be_none():
     assert harmless == {
         "ConfirmOutput",
         "Named",
+        "ProgramLasts",
         "FreezePending",
         "InputAsked",
         "InputLeft",
