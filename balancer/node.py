@@ -472,10 +472,12 @@ class BalancerCore:
 
     def _move_ended(self, event: MoveEnded, now: float) -> list[Command]:
         left, subtree = self.departures.process_of(event.pid), self.departures.facts_of(event.pid)
+        # Frozen processes drop out of the samples, but would have competed with each other.
+        frozen_load = max(0.0, sum(self.departures.heading_for().values()) - self.departures.load())
+        share = self.settings.cpus / max(1.0, self.load() + frozen_load)
         commands = self.departures.ended(event, now)
         if not event.ok:
             return commands
-        share = self.settings.cpus / max(1.0, self.load())
         for pid in (event.pid, *(subtree.descendants if subtree is not None else ())):
             if (tracked := self.processes.leave(pid)) is not None:
                 self._departed_load += tracked.demand

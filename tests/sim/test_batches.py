@@ -20,6 +20,13 @@ def test_no_batch_is_slowed(name: str, move_cost_s: float) -> None:
     assert speedup(BATCHES[name](1), 1, move_cost_s).balanced >= 0.97
 
 
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_workers_of_a_second_keep_leaving_although_two_are_frozen_at_once(seed: int) -> None:
+    batch = BATCHES["pool"](seed)
+    batch = batch._replace(sizes_s=8 * tuple(size_s / 4 for size_s in batch.sizes_s))
+    assert speedup(batch, seed, move_cost_s=0.3).balanced >= 1.3
+
+
 @pytest.mark.parametrize("nodes", [2, 4])
 @pytest.mark.parametrize("name", ["idle-child", "two-stages"])
 def test_jobs_with_children_move_once_and_as_a_whole(name: str, nodes: int) -> None:
