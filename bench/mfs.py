@@ -1,336 +1,189 @@
-"""Benchmark of MFS against the native file system, and against sshfs over the same link.
+"""What file operations cost through MFS, beside sshfs over the same link, at two sizes.
 
-    python -m bench.mfs [--rounds N] [--row TEXT] [--no-sshfs] [--bytes N]
+    python -m bench.mfs [--rounds N] [--files N,N] [--no-sshfs] [--write]
 
-Column "away" is a migrated process accessing its home node's files. Column "/mfs" is any user accessing another node's
-files through /mfs. Needs root, /dev/fuse and, for the comparison, the Debian packages sshfs and openssh-server.
-
-Everything runs in private mount and network namespaces, over loopback. MFS uses TLS 1.3, sshfs its default cipher.
-"cold" means a fresh mount with empty client caches; the server's cache is always warm. The workload and the file
-servers run as an ordinary user, because the kernel skips some checks for the owner of /.
-
-Each figure is the median over the rounds, and each round starts with a different file system. Since machine speed
-drifts, a ratio is the median of the per-round ratios. Above 1, MFS is faster.
+One program (`bench/mfs_job.py`) of an ordinary user works on files in node 1's ext4: at home, as a moved job, and on
+node 2 through /mfs and through sshfs.  Each node has one core.  Every run has new files, which only node 1 has cached.
+The CPU time is that of both nodes.  A round trip takes one of the packets that node 1 receives.  Other load on the
+machine changes both less than the elapsed time.  Needs root, two idle cores, sshfs and openssh-server.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import os
-import random
-import shutil
+import itertools
+import signal
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
-from collections import deque
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
-from bench.mfs_mounts import NOBODY, away, cluster, cluster_server, native, ssh_server, sshfs
-from migrated.linux import fs_syscalls
+from bench import mfs_job, rig
+from bench.page import markdown_table, publish
+from bench.spread_jobs import PYTHON, one_core_each
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
+from omlab.process import PIPE, NodeProcess
+from tests.support.disks import cover_tmp
 
-CLONE_NEWNET = 0x40000000
-FILES = 2000
-PASSES = 50
-LATER_S = 1.1
-"""Longer than the kernel's cache timeout for both MFS and sshfs. sshfs also has its own cache of 20 s."""
-HELLO = '#include <stdio.h>\nint main(void) { puts("hello"); return 0; }\n'
-
-
-@dataclass(frozen=True)
-class Row:
-    """One benchmark. `run(root, dir)` returns seconds; the table shows `amount` per second, or ms if `amount` is 0.
-
-    `root` is where the server's whole tree is mounted, and `dir` is the benchmark's working directory below it.
-    """
-
-    name: str
-    run: Callable[[Path, Path], float]
-    amount: float
-    unit: str
-    cold: bool
-
-
-def timed(work: Callable[[], object]) -> float:
-    start = time.perf_counter()
-    work()
-    return time.perf_counter() - start
-
-
-def stat_all(root: Path, where: Path) -> float:
-    paths = [f"{where}/tree/d{n % 20}/f{n}" for n in range(FILES)]
-    return timed(lambda: [os.stat(path) for path in paths])
-
-
-def again(run: Callable[[Path, Path], float], after_s: float = 0.0) -> Callable[[Path, Path], float]:
-    def second(root: Path, where: Path) -> float:
-        run(root, where)
-        time.sleep(after_s)
-        return run(root, where)
-
-    return second
-
-
-def stat_again(root: Path, where: Path) -> float:
-    """Time the fastest of many warm passes. A pass takes 10 ms, which other load on the machine can double."""
-    stat_all(root, where)
-    return min(stat_all(root, where) for _ in range(PASSES))
+HOME, AWAY, CLUSTER, SSHFS = "at home", "away", "/mfs", "sshfs"
+_ROOTS = {HOME: "", AWAY: "", CLUSTER: "/mfs/1", SSHFS: "/mnt/sshfs"}
+"""Where each way shows the files of node 1."""
+OPERATIONS = {
+    "stat": "stat",
+    "stat missing names": "stat_missing",
+    "ls -lR": "list_long",
+    "read small files": "read",
+    "read them again": "read",
+    "create small files": "create",
+    "remove them": "remove",
+    "read a large file": "read_large",
+    "read scattered pages": "read_scattered",
+    "write a large file": "write_large",
+    "write it in pages": "write_in_pages",
+}
+"""The methods of `FileWork`, by the name of their row."""
+_PROGRAM, _ERRORS = "/var/tmp/mfs_job.py", "/var/tmp/mfs_job.errors"
+_CONFIG = "[accounts]\nsame_people = true\n"
+_SETTLE_S = 1.1
+"""MFS caches less of a file that has changed within the last second."""
+_SERVE_SSH = f"""\
+cd /var/tmp; mkdir -p /run/sshd; ssh-keygen -q -t ed25519 -N '' -f key
+exec /usr/sbin/sshd -D -e -f /dev/null -h /var/tmp/key -o ListenAddress=$1 -o AuthorizedKeysFile=/var/tmp/key.pub \
+    -o StrictModes=no -o PidFile=none -o 'Subsystem=sftp setpriv --reuid={ORDINARY_USER} --regid={ORDINARY_USER} \
+    --clear-groups /usr/lib/openssh/sftp-server'
+"""
+_MOUNT_SSHFS = f"""\
+umask 77; cat >/var/tmp/key; mkdir -p {_ROOTS[SSHFS]}; chmod 755 /mnt
+exec sshfs root@$1:/ {_ROOTS[SSHFS]} -o IdentityFile=/var/tmp/key,StrictHostKeyChecking=no \
+    -o UserKnownHostsFile=/dev/null,allow_other,default_permissions >/var/tmp/sshfs.log 2>&1
+"""
 
 
-def stat_missing(root: Path, where: Path) -> float:
-    def work() -> None:
-        for number in range(FILES):
-            with contextlib.suppress(FileNotFoundError):
-                os.stat(f"{where}/tree/no{number}")
+class FileCost(NamedTuple):
+    """Of one operation on all its files."""
 
-    return timed(work)
-
-
-def open_read_close(root: Path, where: Path) -> float:
-    def work() -> None:
-        for number in range(FILES):
-            fd = os.open(f"{where}/tree/d{number % 20}/f{number}", os.O_RDONLY)
-            os.read(fd, 4096)
-            os.close(fd)
-
-    return timed(work)
+    elapsed_s: float
+    cpu_s: float
+    packets: float
 
 
-def create(root: Path, where: Path) -> float:
-    (where / "new").mkdir()
+class FileWorker:
+    """A running `mfs_job`, which finds the files of node 1 below `root`."""
 
-    def work() -> None:
-        for number in range(1000):
-            fd = os.open(f"{where}/new/{number}", os.O_CREAT | os.O_WRONLY)
-            os.write(fd, b"x" * 100)
-            os.close(fd)
+    def __init__(self, cluster: Cluster, node: Node, process: NodeProcess, root: str) -> None:
+        self._cluster, self._node, self._process, self._root = cluster, node, process, root
+        self._answer()
 
-    taken = timed(work)
-    shutil.rmtree(where / "new")
-    return taken
+    def run(self, operation: str, directory: str, files: int) -> FileCost:
+        """Raises RuntimeError if the result is wrong."""
+        cpu_s, packets = rig.used_cpu_s(self._cluster), self._packets()
+        self._process.stdin.write(f"{operation} {self._root}{directory} {files}\n".encode())
+        return FileCost(float(self._answer()), rig.used_cpu_s(self._cluster) - cpu_s, self._packets() - packets)
 
+    def _packets(self) -> int:
+        devices = Path(f"/proc/{self._cluster.nodes[1].init_pid}/net/dev").read_text()
+        return int(devices.partition("eth1:")[2].split()[1])
 
-def unlink(root: Path, where: Path) -> float:
-    (where / "new").mkdir()
-    for number in range(1000):
-        os.close(os.open(f"{where}/new/{number}", os.O_CREAT | os.O_WRONLY))
-
-    def work() -> None:
-        for number in range(1000):
-            os.unlink(f"{where}/new/{number}")
-
-    taken = timed(work)
-    (where / "new").rmdir()
-    return taken
-
-
-def list_long(root: Path, where: Path) -> float:
-    """Time `ls -lR`. It also reads each file's security label and ACL, which sshfs does not support."""
-    return timed(lambda: subprocess.run(["ls", "-lR", where / "tree"], check=True, stdout=subprocess.DEVNULL))
-
-
-def list_and_stat(root: Path, where: Path) -> float:
-    def work() -> None:
-        for number in range(20):
-            with os.scandir(where / "tree" / f"d{number}") as entries:
-                for entry in entries:
-                    entry.stat(follow_symlinks=False)
-
-    return timed(work)
-
-
-def write_chunks(size: int, chunk: int, *, shuffled: bool = False) -> Callable[[Path, Path], float]:
-    def run(root: Path, where: Path) -> float:
-        data = os.urandom(chunk)
-        offsets = list(range(0, size, chunk))
-        if shuffled:
-            random.Random(1).shuffle(offsets)
-
-        def work() -> None:
-            fd = os.open(where / "written", os.O_CREAT | os.O_WRONLY)
-            for offset in offsets:
-                os.pwrite(fd, data, offset)
-            os.close(fd)
-
-        taken = timed(work)
-        os.unlink(where / "written")
-        return taken
-
-    return run
-
-
-def read_big(root: Path, where: Path) -> float:
-    def work() -> None:
-        fd = os.open(where / "big", os.O_RDONLY)
-        while os.read(fd, 1 << 20):
-            pass
-        os.close(fd)
-
-    return timed(work)
-
-
-def read_random(root: Path, where: Path) -> float:
-    rng = random.Random(1)
-    size = (where / "big").stat().st_size
-    offsets = [rng.randrange(size // 4096) * 4096 for _ in range(FILES)]
-
-    def work() -> None:
-        fd = os.open(where / "big", os.O_RDONLY)
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
-        for offset in offsets:
-            os.pread(fd, 4096, offset)
-        os.close(fd)
-
-    return timed(work)
-
-
-def command(*words: str, warm: bool) -> Callable[[Path, Path], float]:
-    def run(root: Path, where: Path) -> float:
-        inside = "/" + str(where.relative_to(root))
-        argv = [word.replace("DIR", inside) for word in words]
-
-        def work() -> None:
-            subprocess.run(argv, check=True, env={"PATH": "/usr/bin:/bin"}, cwd=inside)
-
-        with shut_into(root):
-            if warm:
-                work()
-                work()
-            return timed(work)
-
-    return run
+    def _answer(self) -> bytes:
+        if not (line := self._process.stdout.readline()):
+            raise RuntimeError(f"the job has ended:\n{self._node.path_of(_ERRORS).read_text()}")
+        return line
 
 
 @contextlib.contextmanager
-def acting_as(user: int) -> Iterator[None]:
-    """Switch to `user`, for child processes too. The saved user ID stays 0 so that we can switch back."""
-
-    def become(number: int) -> None:
-        os.seteuid(0)
-        os.setresgid(number, number, 0)
-        os.setresuid(number, number, 0)
-
-    before = os.geteuid()
-    become(user)
-    try:
-        yield
-    finally:
-        become(before)
+def _started(cluster: Cluster, way: str) -> Iterator[FileWorker]:
+    """Raises RuntimeError if the job is not where it belongs in the end."""
+    node = cluster.nodes[1 if way in (HOME, AWAY) else 2]
+    node.path_of(_PROGRAM).write_bytes(Path(mfs_job.__file__).read_bytes())
+    streams = {"stdin": PIPE, "stdout": PIPE, "stderr": _ERRORS}
+    with node.popen([PYTHON, _PROGRAM], user=ORDINARY_USER, directory=ORDINARY_HOME, **streams) as process:
+        worker = FileWorker(cluster, node, process, _ROOTS[way])
+        if way == AWAY:
+            node.run(["migrate", str(process.pid), "2"])
+        yield worker
+        where = node.run(["cat", f"/run/openmosix/hpc/pid/{process.pid}/where"]).stdout.strip()
+        if where != ("2" if way == AWAY else "0"):
+            raise RuntimeError(f"the job has moved to node {where}:\n{cluster.logs()}")
+        process.communicate()
 
 
 @contextlib.contextmanager
-def shut_into(root: Path) -> Iterator[None]:
-    os.chdir("/")
-    with acting_as(0):
-        os.chroot(root)
-    try:
-        yield
-    finally:
-        with acting_as(0):
-            os.chroot(".")
+def _sshfs(home: Node, host: Node) -> Iterator[None]:
+    """Mount the files of `home` on `host`, with sshfs's default cipher and caches."""
+    log = "/var/tmp/sshd.log"
+    with home.popen(["sh", "-ec", _SERVE_SSH, "-", home.address], stdout=log, stderr=log) as server:
+        try:
+            home.wait_for(lambda: "Server listening" in home.path_of(log).read_text(), "sshd")
+            host.run(["sh", "-ec", _MOUNT_SSHFS, "-", home.address], data=home.path_of("/var/tmp/key").read_bytes())
+            yield
+        finally:
+            server.send_signal(signal.SIGTERM)
 
 
-def rows(size: int) -> list[Row]:
-    mib = size / (1 << 20)
-    python, gcc = ("/usr/bin/python3", "-c", "pass"), ("/usr/bin/gcc", "DIR/hello.c", "-o", "DIR/hello")
-    return [
-        Row("stat, cold", stat_all, FILES, "/s", True),
-        Row("stat, again", stat_again, FILES, "/s", True),
-        Row("stat, later", again(stat_all, LATER_S), FILES, "/s", True),
-        Row("stat of missing names", stat_missing, FILES, "/s", True),
-        Row("open, read, close, cold", open_read_close, FILES, "/s", True),
-        Row("open, read, close, again", open_read_close, FILES, "/s", False),
-        Row("create and write 100 B", create, 1000, "/s", False),
-        Row("unlink", unlink, 1000, "/s", False),
-        Row("list and stat, cold", list_and_stat, FILES, "entries/s", True),
-        Row("ls -lR, cold", list_long, FILES, "entries/s", True),
-        Row("ls -lR, later", again(list_long, LATER_S), FILES, "entries/s", True),
-        Row("sequential write, 1 MiB", write_chunks(size, 1 << 20), mib, "MiB/s", False),
-        Row("sequential write, 4 KiB", write_chunks(size // 8, 4096), mib / 8, "MiB/s", False),
-        Row("random 4 KiB writes", write_chunks(size // 8, 4096, shuffled=True), size // 8 // 4096, "/s", False),
-        Row("sequential read, cold", read_big, mib, "MiB/s", True),
-        Row("sequential read, again", again(read_big), mib, "MiB/s", True),
-        Row("random 4 KiB reads, cold", read_random, FILES, "/s", True),
-        Row("python3 -c pass, cold", command(*python, warm=False), 0, "ms", True),
-        Row("python3 -c pass, warm", command(*python, warm=True), 0, "ms", False),
-        Row("gcc hello.c, cold", command(*gcc, warm=False), 0, "ms", True),
-        Row("gcc hello.c, warm", command(*gcc, warm=True), 0, "ms", False),
-    ]
+def _run_once(cluster: Cluster, way: str, directory: str, files: int) -> dict[str, FileCost]:
+    with _started(cluster, HOME) as worker:
+        worker.run("prepare", directory, files)
+    prepared_s = time.monotonic()
+    with _started(cluster, way) as worker:
+        time.sleep(max(0.0, prepared_s + _SETTLE_S - time.monotonic()))
+        costs = {row: worker.run(operation, directory, files) for row, operation in OPERATIONS.items()}
+    cluster.nodes[1].run(["rm", "-r", directory])
+    return costs
 
 
-def prepare(base: Path, size: int) -> Path:
-    where = base / "work"
-    for number in range(20):
-        (where / "tree" / f"d{number}").mkdir(parents=True)
-    for number in range(FILES):
-        (where / "tree" / f"d{number % 20}" / f"f{number}").write_bytes(b"x" * 100)
-    with open(where / "big", "wb") as file:
-        for _ in range(size >> 20):
-            file.write(os.urandom(1 << 20))
-    (where / "hello.c").write_text(HELLO)
-    for path in (where, *where.rglob("*")):
-        os.chown(path, NOBODY, NOBODY)
-    return where
+def measure(rounds: int, sizes: list[int], ways: list[str]) -> str:
+    """Run the benchmark and return its table.  Raises RuntimeError for a wrong result."""
+    costs: dict[tuple[str, int, str], list[FileCost]] = defaultdict(list)
+    with rig.nodes_on(one_core_each(2)) as cluster, contextlib.ExitStack() as stack:
+        home, host = cluster.nodes.values()
+        cover_tmp(home, "ext4")
+        stack.enter_context(rig.daemons(cluster, _CONFIG))
+        for node in (home, host):
+            node.run(["mosctl", "stay"])
+        host.wait_for(lambda: not host.run(["ls", _ROOTS[CLUSTER]], check=False).returncode, "/mfs")
+        if SSHFS in ways:
+            stack.enter_context(_sshfs(home, host))
+        for number in range(rounds):
+            print(f"round {number + 1} of {rounds}", file=sys.stderr)
+            for files, way in itertools.product(sizes, reversed(ways) if number % 2 else ways):
+                directory = f"/tmp/{number}-{files}-{ways.index(way)}"
+                for row, cost in _run_once(cluster, way, directory, files).items():
+                    costs[row, files, way].append(cost)
+    cases = itertools.product(OPERATIONS, sizes)
+    lines = ([row, str(files), *(_cell(costs[row, files, way], way) for way in ways)] for row, files in cases)
+    return markdown_table(["operation", "files", *ways], lines)
 
 
-def measure(row: Row, system: Callable[[Path], contextlib.AbstractContextManager[Path]], base: Path) -> float:
-    with system(base) as root, acting_as(NOBODY):
-        where = root / (base / "work").relative_to("/")
-        if not row.cold:
-            row.run(root, where)
-        return row.run(root, where)
+def _cell(costs: list[FileCost], way: str) -> str:
+    elapsed_s, cpu_s, packets = (statistics.median(values) for values in zip(*costs, strict=True))
+    return f"{elapsed_s * 1e3:.0f}" + ("" if way == HOME else f", {cpu_s * 1e3:.0f}, {packets:.0f}")
 
 
-def show(row: Row, seconds: float) -> str:
-    return f"{seconds * 1000:.1f}" if row.amount == 0 else f"{row.amount / seconds:.0f}"
-
-
-def times_as_fast(ours_s: list[float], others_s: list[float]) -> float:
-    return statistics.median(other_s / our_s for our_s, other_s in zip(ours_s, others_s, strict=True))
+def _sizes(text: str) -> list[int]:
+    if not all(word.isdecimal() and 1 <= int(word) <= 20_000 for word in text.split(",")):
+        raise argparse.ArgumentTypeError("numbers from 1 to 20000, with commas between them")
+    return list(dict.fromkeys(map(int, text.split(","))))
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="MFS beside native and sshfs")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--row", default="", help="only rows whose name contains this")
-    parser.add_argument("--bytes", type=int, default=128 << 20, help="size of the large file")
-    parser.add_argument("--no-sshfs", action="store_true")
+    """Print the table."""
+    parser = argparse.ArgumentParser(prog="python -m bench.mfs", description=__doc__.splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--files", type=_sizes, default=[200, 2000], metavar="N,...", help="default: 200,2000")
+    parser.add_argument("--no-sshfs", action="store_true", help="leave out its column")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/dev/measurements.md")
     options = parser.parse_args()
-    with_sshfs = not options.no_sshfs and shutil.which("sshfs") is not None
-    if not options.no_sshfs and not with_sshfs:
-        print("sshfs is not installed: its column is left out", file=sys.stderr)
-    fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS | CLONE_NEWNET)
-    fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    with tempfile.TemporaryDirectory(prefix="bench-mfs-", dir="/var/tmp") as name, contextlib.ExitStack() as stack:
-        base = Path(name)
-        base.chmod(0o755)
-        prepare(base, options.bytes)
-        stack.enter_context(cluster_server(base))
-        systems = {"native": native, "away": away, "/mfs": cluster}
-        if with_sshfs:
-            stack.enter_context(ssh_server(base))
-            systems["sshfs"] = sshfs
-        pairs = [(ours, other) for other in ("native", "sshfs") if other in systems for ours in ("away", "/mfs")]
-        heads = "".join(f"{ours + ':' + other:>13}" for ours, other in pairs)
-        print(f"{'':26} {'unit':>9} " + " ".join(f"{name:>9}" for name in systems) + heads)
-        for row in rows(options.bytes):
-            if options.row not in row.name:
-                continue
-            taken: dict[str, list[float]] = {name: [] for name in systems}
-            turns = deque(systems)
-            for _ in range(options.rounds):
-                for label in turns:
-                    taken[label].append(measure(row, systems[label], base))
-                turns.rotate()
-            middle = {label: statistics.median(values) for label, values in taken.items()}
-            ratios = "".join(f"{times_as_fast(taken[ours], taken[other]):13.2f}" for ours, other in pairs)
-            cells = " ".join(f"{show(row, middle[label]):>9}" for label in systems)
-            print(f"{row.name:26} {row.unit:>9} {cells}{ratios}", flush=True)
+    if options.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    rig.require(parser, ["e2fsprogs", *([] if options.no_sshfs else ["sshfs", "openssh-server"])])
+    ways = [way for way in _ROOTS if way != SSHFS or not options.no_sshfs]
+    publish(parser.prog, measure(options.rounds, options.files, ways), writes=options.write)
 
 
 if __name__ == "__main__":
