@@ -26,6 +26,8 @@ _log = logging.getLogger(__name__)
 RETRY_MS: Final = 10
 _WAIT_S: Final = 0.5
 _FILES_MAX: Final = 8192
+READ_BYTES_MIN: Final = 32 << 10
+"""A smaller READ passes the cache by. Its bytes cross a gigabit link in less time than the cache takes for them."""
 _STALL_S: Final = scaled(0.5)
 _SLOWEST_BYTES_S: Final = 5e6
 """The disk may fall behind this rate by _STALL_S."""
@@ -68,7 +70,7 @@ class CachedReads:
         if node_id not in self._files or now < self._bypassed_until_s:
             return b""
         args, (version, size_bytes) = READ_IN.unpack(read, HEADER_BYTES), self._files[node_id]
-        if (args.offset | args.size) % PAGE_BYTES or args.offset >= size_bytes:
+        if args.size < READ_BYTES_MIN or (args.offset | args.size) % PAGE_BYTES or args.offset >= size_bytes:
             return b""
         loading = self._disk.submit(self._load, version, size_bytes, args.offset, args.size)
         if not self._wait_for(loading, args.size):

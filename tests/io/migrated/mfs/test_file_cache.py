@@ -6,7 +6,12 @@ import time
 
 import pytest
 
+from migrated.mfs.client.cached_reads import READ_BYTES_MIN, CachedReads
 from migrated.mfs.client.file_cache import FOLDER, KEPT_S, FileCache, has_no_room, renew_cache
+from migrated.mfs.protocol.content_digests import content_message, parse_content_message
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import READ_IN
+from migrated.mfs.protocol.fuse_wire import request
 from omprotocol.paths import Paths
 
 PAGE, MIB = 4096, 1 << 20
@@ -58,6 +63,15 @@ def test_the_files_that_were_unused_for_longest_give_way(paths):
     age(paths, KEPT_S)
     renew_cache(paths, LIMIT, LIMIT)
     assert not os.listdir(paths.state_dir / FOLDER)
+
+
+@pytest.mark.parametrize(("size_bytes", "is_cached"), [(PAGE, False), (READ_BYTES_MIN, True)])
+def test_a_small_read_passes_the_cache_by(paths, size_bytes, is_cached):
+    message, reads = memoryview(content_message(5, 2 * MIB, b"a")), CachedReads(FileCache(paths, "1 1000"))
+    store(paths, parse_content_message(message)[2], bytes(2 * MIB))
+    reads.record(message)
+    read = memoryview(request(Opcode.READ, 2, 5, READ_IN.pack(1, 0, size_bytes, 0, 0, 0)))
+    assert bool(reads.prepare(2, 5, read, 0.0)) == is_cached
 
 
 def test_a_version_takes_only_the_room_of_what_was_read(paths):
