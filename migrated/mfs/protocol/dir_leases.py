@@ -1,8 +1,9 @@
 """Directory leases: their messages, and the proxy's cache of them.
 
 A lease lists all names in a directory, so for a short time the proxy can answer that any other name is missing. It can
-also carry LOOKUP replies, each of which is passed to the kernel at most once. Home amends a lease before it sends
-anything that could reveal a change, including the guest's own (see mfs/server/caching/dir_lease_table.py).
+also carry LOOKUP replies, each of which is passed to the kernel at most once, and only while it is younger than its own
+timeout. Home amends a lease before it sends anything that could reveal a change, including the guest's own (see
+mfs/server/caching/dir_lease_table.py).
 
 Home counts each carried reply as a lookup, so the proxy sends a FORGET for those it does not use. `now` is in monotonic
 seconds.
@@ -18,6 +19,7 @@ from typing import Final, NamedTuple
 from migrated.core.deleted_suffix import DELETED
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD
 from migrated.mfs.protocol.fuse_wire import (
     ENTRY_BYTES,
     FORGETS_MAX,
@@ -83,6 +85,7 @@ class _Lease(NamedTuple):
     """
 
     user: User
+    since_s: float
     until_s: float
     names: set[bytes] | None
     nodes: dict[bytes, int]
@@ -131,7 +134,7 @@ class DirLeaseCache:
             nodes[name] = node_id
             self._entries[node_id] = bytes(message[at : at + ENTRY_BYTES])
         names = set(map(bytes.lower, listed[count:])) or None
-        self._leases[directory] = _Lease((uid, gid), now + held_s, names, nodes, set())
+        self._leases[directory] = _Lease((uid, gid), now, now + held_s, names, nodes, set())
 
     def allow_caching(self, message: memoryview) -> None:
         """Apply a CACHE_MISSING message."""
@@ -157,8 +160,12 @@ class DirLeaseCache:
             self.forget(node_id)  # the kernel knows this file by another name, and may be about to change it
         elif opcode == Opcode.LOOKUP and now < known.until_s and known.user in (ANY_USER, _USER.unpack_from(asked)):
             name = bytes(asked[HEADER_BYTES:]).partition(b"\0")[0]
-            if entry := self._entries.pop(known.nodes.pop(name, 0), None):
-                return reply(unique, entry)
+            if (found := known.nodes.pop(name, 0)) in self._entries:
+                head = ENTRY_HEAD.unpack(self._entries[found])
+                if now - known.since_s < head.entry_valid + head.entry_valid_nsec / 1e9:
+                    return reply(unique, self._entries.pop(found))
+                self.forget(found)
+                return b""
             if known.lacks(name):
                 return known.missing(unique, name, now)
         elif opcode == Opcode.LOOKUP:  # home's fresh reply must not be followed by this older one

@@ -28,7 +28,7 @@ from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, 
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import leased_handle
 from migrated.mfs.server.caching.attr_leases import AttrLeases, Slot
-from migrated.mfs.server.caching.dir_lease_grant import DirLeaseGranter
+from migrated.mfs.server.caching.dir_lease_grant import BODY_LEASE_S, DirLeaseGranter
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
@@ -120,7 +120,7 @@ class ServerSession:
         self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None
         if kept_s and self.watch is not None:
-            held_s = long_s if options.is_standing else kept_s
+            held_s = long_s if options.is_standing else max(kept_s, BODY_LEASE_S)
             keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
         elif kept_s and asker is not None:
             keeper = multi_user_table(kept_s)

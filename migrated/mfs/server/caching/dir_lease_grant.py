@@ -37,6 +37,8 @@ from migrated.mfs.server.directory_notices import DIRECTORY as SPECIAL_DIRECTORY
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 
+BODY_LEASE_S: Final = 5.0
+"""The lease of a moved job, which may use thousands of files in many directories in a random order."""
 _MISSES_MIN, _FILES_MIN = 4, 2
 _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
 """How many bytes of a directory can be read, or how many files stat'ed, in the time of one round trip."""
@@ -204,8 +206,8 @@ class DirLeaseGranter:
         """LOOKUP replies for the files that are not changing, and whose changes the directory's watch will report."""
         session, held_s, now = self._session, self.table.held_s, time.monotonic()
         options, leases, may_promise = session.options, session.attr_leases, session.may_lease(directory)
-        # The kernel's timeout starts when the proxy hands it the reply, up to `held_s` from now.
-        seconds, nanoseconds = split_seconds(options.cache_s - held_s)
+        # The kernel's timeout starts when the proxy hands it the reply: within `held_s`, and within that timeout.
+        seconds, nanoseconds = split_seconds(options.cache_s / 2)
         cached, leased = (seconds, seconds, nanoseconds, nanoseconds), (int(ATTR_LEASE_S - held_s),) * 2 + (0, 0)
         entries, ids, checked, user = {}, {}, [], session.user
         for name in names:

@@ -213,6 +213,23 @@ def test_the_lease_time_is_subtracted_from_the_cache_timeout(run: Run, believed_
     run(work)
 
 
+@pytest.mark.parametrize("is_leased", [True, False])
+def test_only_a_reply_that_home_keeps_checking_waits_for_seconds(
+    run: Run, monkeypatch: pytest.MonkeyPatch, is_leased: bool
+) -> None:
+    def work() -> None:
+        now = time.monotonic()
+        monkeypatch.setattr(time, "monotonic", lambda: now)
+        monkeypatch.setattr(attr_leases, "MAX_ATTR_LEASES", 100 * is_leased)
+        ends = busy(Ends(HOME, believed_s=1.0))
+        assert not ends.look_up("other").is_homes
+        now += 4.0
+        assert ends.look_up("told").is_homes != is_leased
+        assert not ends.look_up("never").is_homes
+
+    run(work)
+
+
 def test_a_change_through_a_mapping_is_found_by_the_attribute_lease(run: Run, for_everybody: bool) -> None:
     def work() -> None:
         ends = busy(Ends(HOME, for_everybody=for_everybody, believed_s=10.0))
