@@ -163,15 +163,15 @@ class Branch:
             if is_likely and not (flush or is_ready) and line.is_urgent():
                 self._loop.call_soon(self._step)  # batch it with other requests that the kernel has ready
                 return True
-            if flush or (line.is_urgent() and not line.more_soon):
+            if flush or line.is_urgent():
                 line.send()
         except Ended as end:
             self._line = None
             self._ended.set_result(end.reason)
             return False
-        if self._flush_timer is None and (line.more_soon or line.is_lazy()):
+        if self._flush_timer is None and line.is_lazy():
             self._flush_timer = self._loop.call_later(LAZY_S, self._send_held)
-        if self._is_writing != (bool(self._waiting) or (line.wants_to_write() and not line.more_soon)):
+        if self._is_writing != (bool(self._waiting) or line.wants_to_write()):
             self._is_writing = not self._is_writing
             if self._is_writing:
                 self._loop.add_writer(self._stream_fd, self._step, True, True)

@@ -50,11 +50,12 @@ from migrated.mfs.protocol.prefetched_replies import PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.second_mounts import STAND_IN
 from migrated.mfs.protocol.sequence import Counts
-from migrated.mfs.protocol.write_behind import LATE_BYTES, LATE_S, MAX_MERGED_BYTES, WriteBehind
+from migrated.mfs.protocol.write_behind import LATE_BYTES, LATE_S, WriteBehind
 
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
 LAZY_S, _LAZY_BYTES = 0.002, 4096
-"""FORGETs and some RELEASEs wait, up to this many bytes, for the next request. That saves home a wake-up."""
+"""FORGETs and some RELEASEs wait, up to this many bytes, for the next request. That saves home a wake-up.
+An acknowledged write waits for LAZY_S, so that it leaves together with further writes or with its close."""
 _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
 """Answered locally: no process waits for these replies, and the kernel ignores their contents."""
 _LOCKS: Final = (Opcode.SETLK, Opcode.SETLKW)
@@ -113,8 +114,6 @@ class ProxyConnection:
         modes: Mapping[int, ProxyMode] | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
-        self.more_soon = False
-        """Whether small writes are arriving in a burst, so that sending should wait for the next one."""
         self._fuse_fd = fuse_fd
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
@@ -194,7 +193,7 @@ class ProxyConnection:
         """Answer or queue the request of `count` bytes in `room()`. Returns whether another is likely to follow."""
         request = self._out[self._out_end : self._out_end + count]
         _, opcode, unique, node_id = _REQUEST.unpack_from(request)
-        now, self.more_soon = time.monotonic(), False
+        now = time.monotonic()
         self.requests += 1
         if opcode in GATED and self._gate.holds_request(opcode, node_id, request, now, self._mode.closes):
             return True
@@ -311,8 +310,7 @@ class ProxyConnection:
         self._mode.acknowledged(node_id, write)
         start = self._out_end
         self._out_end = write_behind.append(self._out, start, start + len(write))
-        if not self._delay(self._out_end - start, now, self._mode.late_write_s):
-            self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
+        self._delay(self._out_end - start, now, self._mode.late_write_s)
 
     def _queue_late(self, message: bytes, now: float) -> None:
         self.room()[: len(message)] = message
@@ -321,13 +319,12 @@ class ProxyConnection:
             self._write_behind.sent()
         self._delay(len(message), now)
 
-    def _delay(self, count: int, now: float, late_s: float = LATE_S) -> bool:
-        """Let the `count` bytes that were queued last be late, if that is allowed. Returns whether it is."""
+    def _delay(self, count: int, now: float, late_s: float = LATE_S) -> None:
+        """Let the `count` bytes that were queued last be late, unless the queue is urgent or long."""
         queued = self._out_end - self._out_start
-        if not self._mode.may_be_late or queued - count > self._lazy_bytes or queued >= LATE_BYTES:
-            return False
-        self._lazy_bytes, self._late_until_s = queued, min(self._late_until_s or math.inf, now + late_s)
-        return True
+        if queued - count <= self._lazy_bytes and queued < LATE_BYTES:
+            until_s = now + (late_s if self._mode.may_be_late else LAZY_S)
+            self._lazy_bytes, self._late_until_s = queued, min(self._late_until_s or math.inf, until_s)
 
     def fail(self, error: int) -> None:
         """Fail all outstanding requests with the errno `error`."""
@@ -339,7 +336,7 @@ class ProxyConnection:
 
     def send(self) -> None:
         """Send as much of the queued data as the stream accepts."""
-        self._send_wants_read, self.more_soon, self._lazy_bytes = False, False, 0
+        self._send_wants_read, self._lazy_bytes = False, 0
         if self._write_behind:
             self._write_behind.sent()
         self._late_until_s = 0.0

@@ -26,7 +26,6 @@ from migrated.mfs.client.uid_swap import read_request
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.write_behind import SOON_S
 from omprotocol.timeouts import scaled
 
 STALL_S: Final = scaled(30.0)
@@ -193,7 +192,7 @@ def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None
 
 def _read_requests(connection: ProxyConnection, fuse_fd: int) -> None:
     while connection.has_room() and (count := _next_request(connection, fuse_fd)):
-        if not (connection.take(count) or (connection.more_soon and select.select([fuse_fd], [], [], SOON_S)[0])):
+        if not connection.take(count):
             return
 
 

@@ -21,7 +21,7 @@ class ProxyMode:
     """For a moved job, and for /mfs."""
 
     may_be_late = False
-    """Whether acknowledged writes and closes may wait for the next request."""
+    """Whether acknowledged writes and closes may wait for the next request longer than LAZY_S."""
     late_write_s = LATE_WRITE_S
     numbers_jobs = False
     """Whether `complete` puts the number of its job into a request that changes something."""

@@ -28,15 +28,12 @@ LATE_WRITE_S: Final = 0.02
 ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
 CREDIT_LIFETIME_S: Final = 0.25
-SMALL_BYTES: Final = 32 << 10
-"""Writes up to this size wait for the next one if they come in a burst."""
 MAX_MERGED_BYTES: Final = 128 << 10
 """Consecutive writes are merged up to this size."""
 MAX_IN_FLIGHT_BYTES: Final = 1 << 20
 """Limit on acknowledged bytes that home has yet to write, since the shim's messages wait for them."""
 _LARGE_OFFSET: Final = 1 << 40
 """From here on a write may exceed the largest file of its file system."""
-SOON_S: Final = 0.0002
 _WAITS_FOR_DISK: Final = os.O_SYNC | os.O_DSYNC | os.O_DIRECT
 _SIZE_AT: Final = HEADER_BYTES + 16
 _FLAGS_AT: Final = HEADER_BYTES + 20
@@ -58,12 +55,9 @@ class WriteBehind:
         self._order = order
         self._credits: dict[int, tuple[int, float]] = {}
         self.credit_lifetime_s = CREDIT_LIFETIME_S
-        self._answered_s = 0.0
         self._last_at = 0
         self._next: tuple[int, ...] = ()
         """The handle, offset, flags and owner that a write needs to be merged with the previous one."""
-        self.more_soon = False
-        """Whether writes are arriving so fast that sending should wait for the next one."""
 
     @property
     def is_behind(self) -> bool:
@@ -75,7 +69,6 @@ class WriteBehind:
         if len(message) != REPLY_HEADER_BYTES + CREDIT_BODY.size:
             return
         handle, size = CREDIT_BODY.unpack(message[REPLY_HEADER_BYTES:])
-        self._answered_s = now  # a write right after the open is usually followed at once by the close
         self._credits.pop(handle, None)
         self._credits[handle] = size, now + self.credit_lifetime_s
         while next(iter(self._credits.values()))[1] <= now:  # the oldest is the first
@@ -101,8 +94,6 @@ class WriteBehind:
         if self._order.behind > MAX_IN_FLIGHT_BYTES:
             return b""
         self._credits[args.fh] = left - args.size, until_s
-        self.more_soon = args.size <= SMALL_BYTES and now - self._answered_s < SOON_S
-        self._answered_s = now
         self._order.begins(args.size)
         return reply(unique, WRITE_OUT.pack(args.size))
 

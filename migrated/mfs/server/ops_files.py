@@ -56,7 +56,7 @@ from migrated.mfs.protocol.programs_32_bit import Program32Bit, is_32_bit_progra
 from migrated.mfs.protocol.whole_writes import WHOLE_BYTES, may_be_divided
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.caching.data_files import DataFiles
-from migrated.mfs.server.caching.refresh import note_write
+from migrated.mfs.server.caching.refresh import note_creation, note_write
 from migrated.mfs.server.caching.write_credits import CREDIT_BYTES
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
@@ -330,10 +330,12 @@ def _created(session: ServerSession, fd: int, parent: Inode, name: bytes, flags:
         os.close(fd)
         raise
     try:
-        return session.entry(node, status) + _opened(session, fd, node, flags)
+        answer = session.entry(node, status) + _opened(session, fd, node, flags)
     except OSError:
         session.nodes.forget(node.id, 1)
         raise
+    note_creation(node, status)
+    return answer
 
 
 def read_into(session: ServerSession, body: memoryview, room: memoryview) -> int:

@@ -34,6 +34,12 @@ def refresh(node: Inode, drop_pages: Callable[[int], bytes]) -> bytes:
     return messages
 
 
+def note_creation(node: Inode, status: os.stat_result) -> None:
+    """The reply to a CREATE has `status`. If the kernel has not known the file before, it has nothing to drop."""
+    if node.refs == 1 and not status.st_size:
+        node.emptied_at = version_of(status)
+
+
 def note_write(node: Inode, size_bytes: int) -> None:
     """The job has written to the file. Its kernel drops the attributes by itself, and keeps only whole pages."""
     if node.emptied_at:

@@ -4,22 +4,27 @@ import asyncio
 import errno
 import os
 import signal
+import socket
 import struct
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from migrated.mfs.client.connection import LAZY_S, ProxyConnection
+from migrated.mfs.client.order_gate import PlainGate
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.extensions import Extension
-from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import WRITE_IN
-from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
-from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.write_behind import ANSWERED, SMALL_BYTES, WriteBehind, done
+from migrated.mfs.protocol.fuse_constants import Notify, Opcode
+from migrated.mfs.protocol.fuse_structs import CREATE_IN, FLUSH_IN, REPLY_HEADER, WRITE_IN
+from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request, split_messages
+from migrated.mfs.protocol.sequence import Counts, Order
+from migrated.mfs.protocol.write_behind import ANSWERED, WriteBehind, done
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.session import ServerSession
 from migrated.wire.write_barrier import WriteBarrier
+from tests.support.mfs_ends import Ends
 from tests.support.mfs_lab import AWAY, HOME, Lab, in_child, in_lab, mounted
 
 HANDLE = 7
@@ -71,7 +76,7 @@ def test_what_home_must_answer() -> None:
     assert with_credit(order).answer(2, write(0, bytes(256 << 10)), 0.1), "a large one"
     assert not with_credit(order).answer(2, write(0, b"data", os.O_SYNC), 0.1), "it wants to wait for the disk"
     ahead = with_credit(order, 8 << 20)
-    while ahead.answer(2, write(0, bytes(SMALL_BYTES)), 0.1):
+    while ahead.answer(2, write(0, bytes(32 << 10)), 0.1):
         assert order.begun < 4 << 20, "home is never too far behind"
     ahead.done(memoryview(done(order.begun)))
     assert ahead.answer(2, write(0, b"data"), 0.1)
@@ -106,6 +111,40 @@ def test_consecutive_writes_are_merged() -> None:
     ahead.sent()
     read(write(9, b"!"))
     assert bytes(out[:end]).count(struct.pack("=I", ANSWERED)) == 3
+
+
+def test_a_write_waits_briefly_for_its_close(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    now, (home, stream) = 1.0, socket.socketpair()
+    with home, stream, open(os.devnull, "wb") as device:
+        line = ProxyConnection(device.fileno(), stream, Counts(), PlainGate(lambda _: None))
+        home.sendall(notification(Extension.CREDIT, struct.pack("=QQ", HANDLE, 1 << 20)))
+        line.receive()
+        now += 0.1
+        for message in (write(0, b"data"), request(Opcode.FLUSH, 3, 1, FLUSH_IN.pack(HANDLE, 0))):
+            assert not line.is_urgent()
+            line.room()[: len(message)] = message
+            line.take(len(message))
+        assert line.is_urgent()
+        assert line.late_s() == pytest.approx(LAZY_S)
+
+
+def test_a_new_file_is_not_invalidated_before_the_kernel_has_it(tmp_path: Path) -> None:
+    def work() -> None:
+        ends = Ends(tmp_path)
+
+        def invalidations_at_creation(name: bytes) -> int:
+            body = CREATE_IN.pack(os.O_WRONLY | os.O_CREAT, 0o600, 0, 0) + name + b"\0"
+            ends.connection.answer(memoryview(request(Opcode.CREATE, 2, ends.top, body)))
+            heads = map(REPLY_HEADER.unpack, split_messages(bytes(ends.connection.take())))
+            return sum(head.error == Notify.INVAL_INODE for head in heads)
+
+        assert not invalidations_at_creation(b"first")
+        assert not invalidations_at_creation(b"second")
+        (tmp_path / "first").write_text("changed at home")
+        assert invalidations_at_creation(b"lock file")
+
+    in_child(work)
 
 
 def test_a_failure_is_reported_later(tmp_path: Path) -> None:
