@@ -29,6 +29,7 @@ from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseRequest
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
+from omprotocol.known_programs import profile_of
 
 _MADV_COLLAPSE = 25
 _ROUNDS = 20
@@ -48,6 +49,7 @@ def warm_up() -> None:
     for is_root in (False, True):  # only the end of the filter differs between guests with one thread
         filter_program([os.getpid()], range(0), stats=True, is_root=is_root)
     load_algorithms()
+    profile_of("")  # compiles its patterns
     _resolve_annotations(msgspec.Struct)
     for _ in range(_ROUNDS):
         survey(os.getpid())

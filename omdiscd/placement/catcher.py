@@ -166,7 +166,8 @@ class Catcher:
             case CatchLoads():
                 self._loads = message
                 self._admission.offer(message.home, message.hosts, now)
-                self._home.replace(message.busy, message.at)
+                held = {*self._starts.pids, *(one.attempt.pid for one in self._stopped.values())}
+                self._home.replace(message.busy, message.at, held)
                 self._starts.flush_stays()
             case CatchOrder():
                 self._orders[message.pid] = message, now + ORDER_S

@@ -16,6 +16,7 @@ from typing import Final
 from migrated.linux.limits.shortage import is_shortage
 from migrated.linux.process_title import set_title
 from omdiscd.placement.catcher import Catcher
+from omprotocol.known_programs import profile_of
 
 EXIT_NO_FANOTIFY: Final = 3
 _DESCRIPTORS: Final = 4096
@@ -48,6 +49,7 @@ def main() -> int:
     set_title("catcher", "")
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(_DESCRIPTORS, hard), hard))
+    profile_of("")  # compiles its patterns, which the first exec of a build would wait for
     gc.freeze()
     with contextlib.suppress(PermissionError):  # in a container: more processes are then caught too late
         os.setpriority(os.PRIO_PROCESS, 0, -20)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
 from balancer.starts.slots import Slots
@@ -81,8 +81,12 @@ class HomeLoad:
                 self._put(pid, 1.0, since)
         self._sum()
 
-    def replace(self, busy: Mapping[int, float], sampled_at: float) -> None:
-        """Take a sample in place of all that was counted before it."""
+    def replace(self, busy: Mapping[int, float], sampled_at: float, held: Container[int] = ()) -> None:
+        """Take a sample in place of all that was counted before it.
+
+        `held`: the processes that wait for a node or are placed.  One that was starved at its exec still looks busy.
+        """
+        busy = {pid: load for pid, load in busy.items() if pid not in held}
         self._started = {pid: since for pid, since in self._started.items() if since >= sampled_at}
         for pid in [pid for pid, one in self._counted.items() if one.since < sampled_at and pid not in busy]:
             self._drop(pid)

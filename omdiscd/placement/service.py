@@ -315,6 +315,8 @@ class PlacementService:
     def _heard(self, message: FromCatcher) -> None:
         match message:
             case LinkWanted(owner, node, for_compilers):
+                if for_compilers:  # a build begins: extra ticks would sample all its compilers while the hosts wait
+                    self._note_placement()
                 self._spawn(self._open_link(owner, node, for_compilers=for_compilers))
             case OrderTaken(pid):
                 self._orders.was_taken(pid)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
@@ -97,6 +97,11 @@ class Starts:
     def is_any_waiting(self) -> bool:
         """Whether the catcher is responsible for a process that does not run."""
         return any(not attempt.is_committed for attempt in self._attempts.values())
+
+    @property
+    def pids(self) -> Iterable[int]:
+        """The processes that are on hosts, or about to start there."""
+        return self._attempts.keys()
 
     def begin(self, attempt: ProgramAttempt) -> None:
         """Record a process that has been admitted to a host."""

@@ -18,3 +18,11 @@ def test_a_chain_of_programs_that_wait_for_each_other_counts_once() -> None:
         home.add(int(driver.stdout.readline()), 2.0)
         home.update()
         assert slots.home_load == 1
+
+
+def test_a_compiler_that_waits_for_a_node_does_not_take_up_homes_processor() -> None:
+    slots = Slots()
+    home, waiting = HomeLoad(slots), os.getppid()
+    home.replace({os.getpid(): 1.0, waiting: 0.8}, 0.0)
+    home.replace({os.getpid(): 1.0, waiting: 0.6}, 1.0, {waiting})
+    assert slots.home_load == 1
