@@ -131,6 +131,7 @@ def _run_once(cluster: Cluster, way: str, directory: str, files: int) -> dict[st
         worker.run("prepare", directory, files)
     prepared_s = time.monotonic()
     with _started(cluster, way) as worker:
+        worker.run("warm_up", directory, files)
         time.sleep(max(0.0, prepared_s + _SETTLE_S - time.monotonic()))
         costs = {row: worker.run(operation, directory, files) for row, operation in OPERATIONS.items()}
     cluster.nodes[1].run(["rm", "-r", directory])

@@ -45,6 +45,10 @@ class FileWork:
         for name in ("large", "scattered"):
             self.write_large(name)
 
+    def warm_up(self) -> None:
+        """A host has to fetch ls, which is not what `list_long` is to measure."""
+        subprocess.run(["ls", "-l", self._at], check=True, stdout=subprocess.DEVNULL)
+
     def stat(self) -> None:
         for path in self._paths("stat"):
             _expect(path, os.stat(path).st_size, SMALL_BYTES)
