@@ -163,7 +163,7 @@ class GuestCalls:
             if own_pid not in start_ticks or self._listener < 0:
                 return None
             if (process := (own_pid, start_ticks[own_pid])) not in self._stats:
-                pid = self._guest.descendants.host_pids.get(own_pid) or self._guest.jail.host_pids().get(own_pid, 0)
+                pid = self._host_pid(own_pid)
                 self._stats[process] = cover = StatCover(self._enter_kernel_mount, pid, process[1], self._correct_stat)
                 try:
                     await cover.cover_for(own_pid, caller)
@@ -172,6 +172,12 @@ class GuestCalls:
                     if not isinstance(error, FileNotFoundError):  # otherwise it has been reaped
                         return HomeNeed(f"use {stat_path(own_pid)}")
         return None
+
+    def _host_pid(self, own_pid: int) -> int:
+        """0 if the process has been reaped.  Only a child that has just been forked needs a search."""
+        guest = self._guest
+        known = guest.body if own_pid == guest.spec.pid else guest.descendants.host_pids.get(own_pid)
+        return known or guest.jail.host_pids().get(own_pid, 0)
 
     def _correct_stat(self, pid: int, fields: list[str]) -> None:
         for kind in self._guest.kinds:

@@ -305,7 +305,7 @@ class Invalidator:
 
     def _expire_mount_point(self, name: bytes) -> bool:
         """Expire this name in every directory. Returns whether a directory lease has been amended."""
-        for directory in self._watched:
+        for directory in list(self._watched):
             if (node_id := self._node_of(directory, name)) is not None and node_id != MISSING:
                 self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
         leases = self.dir_leases

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 _ECHO_C = "int puts(const char *); int main(int count, char **words) { return puts(words[1]) < 0; }"
-_ECHO_JAVA = "class Echo { public static void main(String[] words) { System.out.println(words[0]); } }"
+_ECHO_JAVA = """class Echo { public static void main(String[] words) throws Exception {
+    System.exit(new ProcessBuilder("echo", words[0]).inheritIO().start().waitFor()); } }"""
 _GIT = "git -C shared/repository -c user.name=worker -c user.email=worker@localhost"
 
 
