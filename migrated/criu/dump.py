@@ -16,11 +16,13 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from migrated.criu import libcriu
+from migrated.criu.aborted_dump import WITHOUT_BREAKPOINTS, interrupted_threads, repeat_lost_stops
 from migrated.criu.error import CriuError, failure, log_tail
 from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import CriuInstallation, find_criu
@@ -78,6 +80,11 @@ class DumpRequest(msgspec.Struct, kw_only=True):
     log_file: str = "dump.log"  # in images_dir
     log_level: int = 1  # errors only: every line costs a write
 
+    @property
+    def log_path(self) -> str:
+        """The full name of CRIU's log."""
+        return os.path.join(self.images_dir, self.log_file)
+
 
 class DumpOutcome(msgspec.Struct, kw_only=True):
     """A finished dump."""
@@ -121,7 +128,7 @@ class RunningDump:
             forget_profiles(self.request.images_dir, map(security_label, _process_tree(self.request.pid)))
             fire_lost_timers(self.request.images_dir, self.request.pid)
             return DumpOutcome(images_dir=self.request.images_dir, duration_s=time.monotonic() - self._started_s)
-        tail = log_tail(os.path.join(self.request.images_dir, self.request.log_file))
+        tail = log_tail(self.request.log_path)
         if result.get("message"):
             tail = tail or [str(result["message"])]
         what = f"dump process {self.request.pid}"
@@ -176,6 +183,8 @@ def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, objec
         empty = find_empty_packets(_process_tree(request.pid), _external_inodes(request.external))
         with _criu_access(request):
             result = _run_worker(request, place, images_fd)
+        if interrupted_threads(request.log_path):
+            return dict(_DIED)
         add_empty_packets(request.images_dir, empty)
         use_hard_links(request.images_dir)  # not in `collect`: only the host's root may follow /proc/PID/map_files
         return {"ret": result}
@@ -202,7 +211,7 @@ def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -
     if request.page_server_fd is not None:
         use = "--lazy-pages" if request.leave_memory else "--page-server"
         options += [use, "--ps-socket", str(request.page_server_fd)]
-    worker = start_worker(place, theirs, inherit, options)
+    worker = start_worker(place, theirs, inherit, options, variables=WITHOUT_BREAKPOINTS)
     theirs.close()
     if request.page_server_fd is not None:
         os.close(request.page_server_fd)  # otherwise the far end never sees CRIU's death
@@ -228,6 +237,7 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
             request.hidden_fds,
             request.hidden_mappings,
             skips_links=request.leave_running,
+            before_release=partial(repeat_lost_stops, request.log_path),
         ):
             yield
         return

@@ -21,11 +21,12 @@ _LOG_TAIL_BYTES = 256 * 1024
 
 
 WANTS_TERMINAL = Why.WANTS_TERMINAL()
-_TRANSIENT = ("Dangling connection", "in-flight socket", "task interruption", "with specified index", "si_code=")
+_SIGNALED = ("task interruption", "si_code=", "is in unexpected state")
+_TRANSIENT = ("Dangling connection", "in-flight socket", "with specified index", *_SIGNALED)
 """Parts of the log's lines that mark a failure as transient.
 
 CRIU cannot dump the state that the process was in just then, another process took a terminal number first, or a
-SIGCONT arrived at that moment.
+SIGSTOP or SIGCONT arrived at that moment.
 """
 
 

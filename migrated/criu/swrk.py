@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from migrated.criu.locate import CriuInstallation
@@ -36,11 +36,13 @@ def start_worker(
     *,
     process_group: int | None = None,
     personality: int = 0,
+    variables: Mapping[str, str] | None = None,
 ) -> int:
     """Start the worker as a direct child, with `options` on its command line, and return its PID.
 
     It inherits only its socket and `inherit`, under the same numbers; its standard streams are /dev/null.  It joins
-    `process_group`, which must be in this session.  The restored processes inherit `personality`.
+    `process_group`, which must be in this session.  The restored processes inherit `personality`.  `variables` are
+    added to its environment.
     """
     argv = place.command(*options, "swrk", str(worker_end.fileno()))
     keep = {worker_end.fileno(), *inherit}
@@ -53,7 +55,7 @@ def start_worker(
     spawn = os.posix_spawn if process_group is None else partial(os.posix_spawn, setpgroup=process_group)
     own = syscalls.set_personality(personality) if personality else 0
     try:
-        return spawn(argv[0], argv, place.environment(), file_actions=[*actions, *kept])
+        return spawn(argv[0], argv, {**place.environment(), **(variables or {})}, file_actions=[*actions, *kept])
     finally:
         if personality:
             syscalls.set_personality(own)

@@ -17,6 +17,7 @@
   restore in place makes such sockets.  They appear to be closed, and get their states back in the images
   (images/tcp.py).
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
+* That call and PTRACE_DETACH: the first of them waits for a callback, while CRIU still traces every thread.
 
 All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c,
 criu/sk-inet.c and criu/files-reg.c.
@@ -53,11 +54,12 @@ from migrated.probe.sockets.state import CLOSED, copy_socket, is_of_other_namesp
 from migrated.ptrace.fd_state import read_limits
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP, _SYS_IOCTL = 317, 302, 101, 231, 16
-_SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
+_DETACH, _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 17, 0x4200, 0x420C, 1 << 21
 _FIRST_AT, _SECOND_AT, _THIRD_AT, _OPTIONS_AT = 16, 24, 32, 40
 _SYS_GETSOCKOPT, _SYS_POLL, _POLL_FD = 55, 7, struct.Struct("ihh")
 _SCAN_RANGE, _SCAN_RANGE_AT = struct.Struct("QQ"), 16  # in struct pm_scan_arg; walk_end follows
 _Ranges = Mapping[int, Sequence[Run]]
+_BeforeRelease = Callable[[], list[int]]
 _Numbers = Mapping[int, Collection[int]]
 _SYS_OPENAT, _SYS_LINKAT, _AT_FDCWD = 257, 265, 0xFFFF_FF9C
 _SYS_GETDENTS64, _DIRENT = 217, struct.Struct("=16xHx")  # d_reclen of struct linux_dirent64; the name follows
@@ -85,19 +87,21 @@ def overridden_syscalls(
     unmapped: _Numbers | None = None,
     *,
     skips_links: bool = False,
+    before_release: _BeforeRelease = list,
 ) -> Iterator[None]:
     """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
     Those processes must exit before the block ends.
     `unscanned`: by PID, the ranges in which CRIU finds no pages.
     `hidden`: by PID, the descriptors that it does not find.  `unmapped`: the same for mappings, by their starts.
-    `skips_links`: it makes no hard links.
+    `skips_links`: it makes no hard links.  `before_release` is called once, before it lets go of the first thread,
+    and returns the processes that it has stopped.
     The calling thread keeps the filter afterwards.  Raises OSError.
     """
     reader, writer = os.pipe()
     server = threading.Thread(
         target=_serve,
-        args=(reader, _Omissions(unscanned or {}, hidden or {}, unmapped or {})),
+        args=(reader, _Omissions(unscanned or {}, hidden or {}, unmapped or {}), before_release),
         name="CRIU's questions",
     )
     server.start()  # before the filter, which it would inherit
@@ -160,7 +164,15 @@ def _filter(calls: Sequence[int], *, scans: bool, opens: bool) -> list[tuple[int
         (_JUMP_IF_EQUAL, 1, 0, _AT_FDCWD),  # as in posix_spawn, which holds the GIL
         (_RETURN, 0, 0, _USER_NOTIF),
     ]
+    detach = [
+        (_LOAD, 0, 0, 0),
+        (_JUMP_IF_EQUAL, 0, 3, _SYS_PTRACE),
+        (_LOAD, 0, 0, _FIRST_AT),
+        (_JUMP_IF_EQUAL, 0, 1, _DETACH),
+        (_RETURN, 0, 0, _USER_NOTIF),
+    ]
     return [
+        *detach,
         *_notify_if(_SYS_GETSOCKOPT, socket.IPPROTO_TCP, socket.TCP_INFO),
         *_notify_if(_SYS_POLL, 1, 0),  # one descriptor, and no wait
         *(scan if scans else ()),
@@ -197,27 +209,32 @@ def _notify_if(call: int, second: int, third: int) -> list[tuple[int, int, int, 
     ]
 
 
-def _serve(control_fd: int, omissions: _Omissions) -> None:
+def _serve(control_fd: int, omissions: _Omissions, before_release: _BeforeRelease) -> None:
     if not (message := os.read(control_fd, 4)):
         return  # there is no filter
     (listener,) = struct.unpack("i", message)
     try:
-        _answer_all(listener, control_fd, omissions)
+        _answer_all(listener, control_fd, omissions, before_release)
     finally:
         os.close(listener)  # a later call then fails instead of blocking for ever
 
 
-def _answer_all(listener: int, control_fd: int, omissions: _Omissions) -> None:
+def _answer_all(listener: int, control_fd: int, omissions: _Omissions, before_release: _BeforeRelease) -> None:
     limits_of = functools.cache(read_limits)  # CRIU queries the limits one by one
+    has_detached = False
     while control_fd not in readable([control_fd, listener]):
         notification = bytearray(_NOTIFICATION.size)
         with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as after:  # the caller may have exited
             fcntl.ioctl(listener, _RECEIVE, notification)
             identifier, caller, _, call, _, _, *arguments = _NOTIFICATION.unpack(notification)
-            if call == _SYS_PTRACE:
+            if (call, arguments[0]) == (_SYS_PTRACE, _DETACH):
+                if not has_detached:
+                    before_release()
+                answer, has_detached = _CONTINUE, True
+            elif call == _SYS_PTRACE:
                 answer = (0, -errno.ENOENT if arguments[0] == _GET_FILTER else 0, 0)
             elif call == _SYS_EXIT_GROUP:
-                after.enter_context(channels_kept_open(caller))
+                after.enter_context(channels_kept_open(caller, () if has_detached else before_release()))
                 answer = _CONTINUE
             elif call == _SYS_IOCTL:
                 answer = _answer_scan(caller, arguments, omissions.unscanned)

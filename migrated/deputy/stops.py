@@ -18,6 +18,7 @@ from migrated.core.stop_state import STOPS
 from migrated.core.x86 import Call
 from migrated.images.processes import signal_number
 from migrated.linux.syscalls import queue_signal, user_siginfo
+from migrated.ptrace.take_signal import take_signal
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 
 _SENDER = struct.Struct("=16xi")  # si_pid
@@ -69,7 +70,7 @@ def match_stop_state(threads: Sequence[Tracee], parent: Tracee | None, body: Bod
         with _without_sigchld(parent):
             if main.stop_signal and (must_notify if body.signo else body.is_followed):
                 os.kill(main.tid, signal.SIGCONT)
-                _take_signal(main, signal.SIGCONT)
+                take_signal(main, signal.SIGCONT)
             # A process stopped for terminal access retries the access, and may be in the foreground by now.
             retries_tty = body.signo in (signal.SIGTTIN, signal.SIGTTOU) and parent is None
             if body.signo and not main.stop_signal and not retries_tty:
@@ -92,21 +93,7 @@ def _without_sigchld(parent: Tracee | None) -> Iterator[None]:
     has_none = parent is not None and signal.SIGCHLD not in map(signal_number, parent.pending(shared=True))
     yield
     if parent is not None and has_none:
-        _take_signal(parent, signal.SIGCHLD)
-
-
-def _take_signal(thread: Tracee, signo: int) -> None:
-    """Dequeue `signo` if it is pending. Uses the top of the thread's stack as scratch memory, and restores it."""
-    assert thread.saved is not None
-    wanted = struct.pack("3Q", 1 << (signo - 1), 0, 0)  # signal set, zero timeout
-    at = thread.saved.rsp - len(wanted)
-    kept = thread.read(at, len(wanted))
-    thread.write(at, wanted)
-    try:
-        with contextlib.suppress(InjectedCallFailed):  # there is none
-            thread.call(Call.RT_SIGTIMEDWAIT, at, 0, at + 8, 8)
-    finally:
-        thread.write(at, kept)
+        take_signal(parent, signal.SIGCHLD)
 
 
 def _discard_wait_status(parent: Tracee, pid: int, which: int) -> None:

@@ -61,7 +61,7 @@ class GuestDepartures:
             dumped = await self._dump.save()
         except Exception as error:
             self.resume()
-            if isinstance(error, Stalled):
+            if not isinstance(error, Stays):
                 remove_parasites(self._guest.pids())
             raise
         if leave_running:

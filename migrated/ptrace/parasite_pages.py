@@ -1,11 +1,12 @@
-"""Removes the memory of CRIU's parasite from a process, where a dump that was aborted has left it."""
+"""Removes the memory and the descriptor of CRIU's parasite from a process, where an aborted dump has left them."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
-import time
+import os
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from migrated.core.errors import ProcessGone
@@ -13,41 +14,55 @@ from migrated.core.x86 import Call
 from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.ptrace.short_transfers import repair_threads
-from omprotocol.timeouts import scaled
+from migrated.ptrace.tracee import Tracee
 
 _log = logging.getLogger(__name__)
 PARASITE: Final = "/memfd:CRIUMFD (deleted)"
-_LEAVE_TIMEOUT_S: Final = scaled(2.0)
-_POLL_S: Final = 0.005
 
 
 def remove_parasites(pids: Sequence[int]) -> None:
-    """Unmap the parasite in each of these running processes, once its threads have left it.  Blocks."""
-    deadline = time.monotonic() + _LEAVE_TIMEOUT_S
+    """Remove the parasite from each of these processes, which must not be frozen.  CRIU must have ended.  Blocks."""
     for pid in pids:
         try:
             with contextlib.suppress(ProcessGone):
-                while (pages := [one for one in read_layout(pid) if one.name == PARASITE]) and not _unmap(pid, pages):
-                    if time.monotonic() > deadline:
-                        raise TimeoutError("a thread still runs it")
-                    time.sleep(_POLL_S)
+                if _pages(pid) or _descriptors(pid):
+                    _remove(pid)
         except OSError as error:
             _log.warning("criu.parasite_left", extra={"pid": pid, "why": str(error)})
 
 
-def _unmap(pid: int, pages: Sequence[Mapping]) -> bool:
-    """Returns False if a thread still runs that code."""
-    threads = seize_all(pid)
+def _pages(pid: int) -> list[Mapping]:
+    return [one for one in read_layout(pid) if one.name == PARASITE]
+
+
+def _descriptors(pid: int) -> list[int]:
+    found = []
+    for link in Path(f"/proc/{pid}/fd").glob("*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has been closed
+            found += [int(link.name)] * (os.readlink(link) == PARASITE)
+    return found
+
+
+def _remove(pid: int) -> None:
+    """The main thread first runs the parasite to its end, an rt_sigreturn(2), even if the process is stopped."""
+    pages, threads = _pages(pid), seize_all(pid)
     try:
+        while _is_in(pages, threads[0]):
+            threads[0].run_to_call()
         repair_threads(pid, threads)
-        if any(one.start <= thread.registers().rip < one.end for thread in threads for one in pages):
-            return False
+        if any(_is_in(pages, thread) for thread in threads):
+            raise TimeoutError("a thread still runs it")
         try:
             threads[0].prepare()
             for one in pages:
                 threads[0].call(Call.MUNMAP, one.start, one.end - one.start)
+            for fd in _descriptors(pid):
+                threads[0].call(Call.CLOSE, fd)
         finally:
             threads[0].put_back()
-        return True
     finally:
         release_all(threads)
+
+
+def _is_in(pages: Sequence[Mapping], thread: Tracee) -> bool:
+    return any(one.start <= thread.registers().rip < one.end for one in pages)

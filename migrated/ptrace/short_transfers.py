@@ -21,13 +21,14 @@ from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
 from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.probe.fd_kinds import PTY_MAJORS
 from migrated.probe.fds import open_flags
-from migrated.probe.maps import read_threads
+from migrated.probe.maps import read_status, read_threads
 from migrated.probe.relatives import vforking_threads
 from migrated.probe.status import SyscallState, read_syscall, syscalls_of_threads
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.seize import Freezable, has_foreign_tracer, release_all, seize_all, seize_tree
 from migrated.ptrace.syscall_trampoline import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, BufferPart, continue_call
+from migrated.ptrace.take_signal import take_stray_trap
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 from migrated.ptrace.vdso import leave_vdso, vdso_ranges
 
@@ -67,7 +68,8 @@ def prepare_resume(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait
     """
     with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # the tree must be thawed regardless
         # A thread that a tracer has just released is shown as running, although it is frozen and may be in a call.
-        if any(state.is_in_call or state.is_running for _, state in _thread_states(pids)):
+        is_in_call = any(state.is_in_call or state.is_running for _, state in _thread_states(pids))
+        if is_in_call or any(int(read_status(tid)["SigPnd"], 16) for pid in pids for tid in read_threads(pid)):
             _repair_calls([pid for pid in pids if not has_foreign_tracer(pid)], freezer, waits)
 
 
@@ -93,6 +95,7 @@ def repair_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = 
                 continue
             try:
                 tracee.prepare()
+                take_stray_trap(tracee)
                 resume_interrupted_call(tracee, waits)
                 _finish(pid, tracee)
             finally:

@@ -457,6 +457,10 @@ class Tracee:
             self.saved = self._registers_to_resume()
             self.set_mask(ALL_SIGNALS)
 
+    def run_to_call(self) -> None:
+        """Run the stopped thread, unprepared, to the next entry or exit of a system call.  Raises like `step`."""
+        self._step()
+
     def may_step(self) -> bool:
         """Whether a single step would go unnoticed: the kernel resets an ignored SIGTRAP, and merges a pending one."""
         status = read_status(self.tid)
