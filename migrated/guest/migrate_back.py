@@ -18,6 +18,7 @@ from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.guest.dump import offsets_of
 from migrated.guest.freeze import freeze_for_capture
+from migrated.guest.handler_frames import HandlerFrames
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.attachments import Attachments
@@ -67,6 +68,7 @@ class GuestCapture:
         self._snapshots = snapshots
         self._tracer = TracingThread()
         self._zombies = zombies
+        self._frames = HandlerFrames()
 
     @classmethod
     async def take(cls, guest: GuestState, calls: GuestCalls, *, with_orphans: bool) -> GuestCapture:
@@ -96,7 +98,13 @@ class GuestCapture:
         snapshots[living[0]].state.forked = forked
         snapshots[living[0]].state.kin = kin
         set_remaining_timeouts(snapshots, waits)
-        return cls(guest, snapshots, zombies)
+        capture = cls(guest, snapshots, zombies)
+        try:
+            capture._frames.adapt(snapshots.values() if calls.recalls.is_recalled else (), guest.home_registers)
+        except BaseException:
+            capture.release()
+            raise
+        return capture
 
     def check_for_point(self) -> None:
         """Raise Stays if the tree can have no point.  `message` would detach its sockets, which can show."""
@@ -163,6 +171,8 @@ class GuestCapture:
 
     def release(self) -> None:
         """Resume the tree on this host, after `GuestState.reattach`."""
+        with contextlib.suppress(ProcessGone):
+            self._frames.undo()
         self._end(kill=False)
 
     def kill(self) -> None:

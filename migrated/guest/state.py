@@ -13,6 +13,7 @@ from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.root_rules import for_user
 from migrated.core.syscall_table import entry_for
+from migrated.core.xsave import XsaveLayout
 from migrated.guest.descendants import GuestDescendants
 from migrated.guest.id_counter import JailCounter
 from migrated.guest.recall_causes import CallTable
@@ -72,6 +73,8 @@ class GuestState:
         """Set before the body runs, if the tree has run on a processor of another kind, or has dormant memory."""
         self.converts_registers = False
         """Whether home's last order to stop the tree was for a processor with another layout of registers."""
+        self.home_registers: XsaveLayout = ()
+        """That layout if the order was for a restore in place, and otherwise empty."""
         self.watched_memory: list[Run] = []
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()

@@ -223,7 +223,8 @@ class GuestSupervisor:
                 self._guest.recalls.is_wanted_home = message.is_for_recall
                 if not is_for_point:
                     self._report_usage(last_id=0)  # home counts the CPU time of this stay by the last report
-                self._guest.converts_registers = message.converts_registers
+                self._guest.converts_registers = bool(message.registers)
+                self._guest.home_registers = () if is_for_point else message.registers
                 await self._departures.capture(is_for_point=is_for_point)
             case WantPages() if self._departures.is_captured:
                 await self._departures.send_pages(message)

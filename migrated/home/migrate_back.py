@@ -186,8 +186,9 @@ async def capture(
     """
     await home.before_freeze(session, is_dumped=False)
     is_for_point = attachments is None
-    converts_registers = session.destination.has_other_registers(home.spec.profile.processor)
-    session.link.post(Capture(is_for_point, home.is_recalled and not is_for_point, converts_registers))
+    own = home.spec.profile.processor
+    registers = own.xsave if own is not None and session.destination.has_other_registers(own) else ()
+    session.link.post(Capture(is_for_point, home.is_recalled and not is_for_point, registers))
     checked_bytes = session.link.bytes_received
     while not isinstance(answer := await dispatcher.next_answer(), Captured):
         if isinstance(answer, AttachmentData) and attachments is not None:

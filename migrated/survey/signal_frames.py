@@ -15,7 +15,7 @@ import os
 import re
 import struct
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
@@ -25,10 +25,18 @@ from migrated.probe.status import read_syscall
 from migrated.ptrace.vdso import vdso_ranges
 from omprotocol.reason import NO_REASON, Reason
 
-_FRAME: Final = re.compile(rb"\x33\0\0\0\0\0\x2b\0.{16}(.{8})", re.DOTALL)
-"""The fields cs, gs, fs and ss, which are the same for all 64-bit code, then err and trapno, and then oldmask."""
+_FRAME: Final = re.compile(rb"\x33\0\0\0\0\0\x2b\0.{16}(.{8}).{8}(.{8})", re.DOTALL)
+"""The fields cs, gs, fs and ss, which are the same for all 64-bit code; err and trapno; oldmask; cr2; and fpstate."""
 _RIP_BEFORE_CS_BYTES: Final = 16
 _SEARCHED_BYTES: Final = 32 << 10
+
+
+class SignalFrame(NamedTuple):
+    """The address and signal mask with which interrupted code goes on, and the address of its vector registers."""
+
+    address: int
+    mask: int
+    registers_at: int
 
 
 def is_in_handler(pids: Iterable[int]) -> bool:
@@ -64,10 +72,14 @@ def _frames_of(tid: int, mask: int, mappings: list[Mapping]) -> Iterator[int]:
     if (state := read_syscall(tid)).is_running:  # it has only just been frozen
         yield 0
         return
-    top = state.stack_pointer
+    yield from (frame.address for frame in frames_above(tid, state.stack_pointer, mappings) if mask & ~frame.mask)
+
+
+def frames_above(tid: int, top: int, mappings: list[Mapping]) -> Iterator[SignalFrame]:
+    """What looks like a signal frame on the stack of a thread, innermost first.  Raises OSError."""
     end = next((one.end for one in mappings if one.start <= top < one.end), top)
     with open(f"/proc/{tid}/mem", "rb", buffering=0) as memory:
         stack = os.pread(memory.fileno(), min(end - top, _SEARCHED_BYTES), top)
     for frame in _FRAME.finditer(stack, _RIP_BEFORE_CS_BYTES):
-        if mask & ~int.from_bytes(frame[1], "little"):
-            yield struct.unpack_from("Q", stack, frame.start() - _RIP_BEFORE_CS_BYTES)[0]
+        (address,) = struct.unpack_from("Q", stack, frame.start() - _RIP_BEFORE_CS_BYTES)
+        yield SignalFrame(address, *struct.unpack("QQ", frame[1] + frame[2]))

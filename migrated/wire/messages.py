@@ -12,6 +12,7 @@ from typing import Any, ClassVar, TypedDict, TypeVar, cast
 import msgspec
 
 from migrated.core.compatibility import PROTOCOL
+from migrated.core.xsave import XsaveLayout
 from migrated.linux.cgroup_limits import JobLimits
 from migrated.probe.sched_attributes import Attributes, SchedulerSettings
 from migrated.wire.relay_spec import RelaySpec
@@ -320,12 +321,12 @@ class Capture(Message, tag="Capture"):
     """From home: stop the tree and send its state, for a restore in place or, if `is_for_point`, a recovery point.
 
     `is_for_recall`: the tree cannot stay, even if none of its calls is held.
-    `converts_registers`: see `handler_reason`.
+    `registers`: the layout of home's vector registers, if the host has another.
     """
 
     is_for_point: bool = False
     is_for_recall: bool = False
-    converts_registers: bool = False
+    registers: XsaveLayout = ()
 
 
 class Captured(Sectioned, tag="Captured"):

@@ -197,3 +197,36 @@ def test_a_compiler_is_placed_on_a_node_with_avx512_without_using_it(home: Node)
     wrapper = ["-wrapper", "sh,-c,echo $GLIBC_TUNABLES"]
     done = home.run(["mosrun", "-3", "gcc", *wrapper, "-E", "-x", "c", "/dev/null"], user="om")
     assert done.stdout.startswith("glibc.cpu.hwcaps=-AVX512F"), done.stderr
+
+
+RECALLED_IN_HANDLER = r"""
+#define _GNU_SOURCE
+#include <signal.h>
+#include <stdio.h>
+#include <sys/mman.h>
+#include <unistd.h>
+static unsigned frame_bytes;
+static void handler(int signo, siginfo_t *info, void *context) {
+    mlockall(MCL_FUTURE);
+    frame_bytes = ((unsigned *)((ucontext_t *)context)->uc_mcontext.fpregs)[120];
+}
+int main(void) {
+    long ymm[4], number = 62, pid = getpid();
+    sigaction(SIGUSR1, &(struct sigaction){.sa_sigaction = handler, .sa_flags = SA_SIGINFO}, 0);
+    puts("ready"), fflush(stdout), getchar();
+    __asm__ volatile("vpcmpeqd %%ymm8, %%ymm8, %%ymm8; syscall; vmovdqu %%ymm8, %0"
+                     : "=m"(ymm), "+a"(number) : "D"(pid), "S"(SIGUSR1) : "rcx", "r11", "xmm8", "memory");
+    printf("%u %ld\n", frame_bytes, ymm[3]);
+}
+"""
+"""Prints the size of the registers in its handler's frame after a recall, and then the top of one that was set."""
+
+
+@pytest.mark.needs("gcc")
+def test_the_frame_of_a_handler_that_is_recalled_fits_any_processor(home: Node) -> None:
+    """Home's kernel would drop the upper halves if the frame were larger than its own.  None with AVX is below 832."""
+    home.run(["gcc", "-xc", "-", "-o", "/tmp/in_handler"], data=RECALLED_IN_HANDLER.encode())
+    with start(home, "mosrun", "-l", "--portable", "/tmp/in_handler", user="om") as process:
+        move(home, process, 3)
+        say(process, "")
+        assert read_line(process) == "832 -1"

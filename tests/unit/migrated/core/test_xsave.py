@@ -2,7 +2,7 @@
 
 import struct
 
-from migrated.core.xsave import FXSAVE_BYTES, converted, would_lose_data
+from migrated.core.xsave import FXSAVE_BYTES, XsaveLayout, converted, converted_frame, frame_bytes, would_lose_data
 
 SSE, AVX, AVX_512, PKRU = 0b11, 0b100, 0b1110_0000, 1 << 9
 AVX_BYTES, PKRU_BYTES = 832, 2696
@@ -54,3 +54,23 @@ def test_only_data_in_missing_registers_is_a_loss() -> None:
     assert not would_lose_data(buffer(PKRU_BYTES, everything, everything, b"t"), wide, wide)
     assert not would_lose_data(buffer(PKRU_BYTES, everything, everything, b"\0"), wide, AMD)
     assert not would_lose_data(buffer(PKRU_BYTES, everything, SSE | AVX | PKRU, b"t"), wide, AMD[:1])
+
+
+def signal_frame(layout: XsaveLayout, size: int) -> bytes:
+    """Each component is filled with its number."""
+    components = SSE | sum(1 << number for number, _, _ in layout)
+    made = bytearray(buffer(size, 0, components, b"\0") + b"EXPF")
+    struct.pack_into("=IIQI", made, 464, 0x4650_5853, size + 4, components, size)
+    for number, offset, length in layout:
+        made[offset : offset + length] = bytes([number]) * length
+    return bytes(made)
+
+
+def test_a_signal_frame_is_converted_only_if_its_registers_fit() -> None:
+    of_intel = ((2, 576, 256), (5, 1088, 64), (6, 1152, 512), (7, 1664, 1024), (9, 2688, 8))
+    of_amd = ((2, 576, 256), (5, 832, 64), (6, 896, 512), (7, 1408, 1024), (9, 2432, 8))
+    found = converted_frame(signal_frame(of_intel, 2696), of_intel, of_amd)
+    assert found is not None
+    assert (len(found), found[: frame_bytes(found)]) == (2700, signal_frame(of_amd[:-1], 2432))
+    assert converted_frame(signal_frame(of_amd, 2440), of_amd, of_intel) is None
+    assert converted_frame(signal_frame(of_intel, 2696), of_intel, of_intel[:1]) is None
