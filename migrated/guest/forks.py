@@ -21,6 +21,7 @@ from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
 from migrated.core.x86 import Call
 from migrated.guest.state import GuestState
+from migrated.inplace.sessions import has_terminal
 from migrated.linux.clock import now
 from migrated.linux.procfs import innermost_id, read_memory, read_stat_line
 from migrated.linux.seccomp_notify import InterceptedCall, answer
@@ -102,7 +103,7 @@ class GuestForks(GuestSide):
         elif exit_signal != signal.SIGCHLD:
             self._recall(call)
         else:
-            self._ask(call, ForkWanted(caller))
+            self._ask(call, ForkWanted(caller, has_terminal(call.tid)))
 
     def _begin_group(self, call: InterceptedCall, caller: int) -> None:
         if call.number == Call.SETSID:

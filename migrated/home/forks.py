@@ -11,6 +11,7 @@ from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import hurried, run_in_deputy
 from migrated.home.state import HomeState
 from migrated.inplace.fork_deputy import fork_empty_deputy
+from migrated.inplace.sessions import has_terminal
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from migrated.wire.fork_messages import ForkAnswer, ForkWanted, GroupWanted
 from omprotocol.errors import MosixError
@@ -26,6 +27,8 @@ def answer_fork(home: HomeState, request: ForkWanted | GroupWanted) -> ForkAnswe
     caller = request.parent if isinstance(request, ForkWanted) else request.caller
     try:
         if caller in deputies and isinstance(request, ForkWanted):
+            if request.has_terminal and not has_terminal(caller):  # only a fork passes it on, so that must be at home
+                return ForkAnswer()
             return _fork(home, deputies[caller])
         if caller in deputies and isinstance(request, GroupWanted):
             return _change_group(home, deputies[caller], request.arguments)

@@ -13,6 +13,7 @@ class ForkWanted(Message, tag="ForkWanted"):
 
     is_effect = False
     parent: int
+    has_terminal: bool = False
 
 
 class GroupWanted(Message, tag="GroupWanted"):
