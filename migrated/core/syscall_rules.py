@@ -28,6 +28,8 @@ QUESTION_FLAGS: Final = 0x6F4D_3F3F
 number of the call that has looked it up, and the fifth has the flags of an open."""
 OFFSET_QUESTION: Final = 0xC008_6F4D
 """An ioctl(2) of the hooks.  MFS replaces the given offset of a file by the one that the file would have at home."""
+SEEK_IN_LOG: Final = 0x6F4E
+"""An ioctl(2) of the hooks that only causes a recall."""
 OWN_CODE: Final = (range(1), range(0x5555, 0x6600))
 """The upper halves of the addresses at which Linux loads a program, but no library: one that has a fixed address, and
 one that is position independent and has a loader.  Source: ELF_ET_DYN_BASE, with up to 32 random bits."""

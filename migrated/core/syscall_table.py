@@ -13,7 +13,17 @@ from typing import Final
 from migrated.core import ioctl_requests
 from migrated.core.inet_options import IPV6, SOCKET, OptionHandling, OptionId, options_with
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import INT, OFFSET_QUESTION, ByArgument, ByOption, ByProcess, Recall, Rule, Works
+from migrated.core.syscall_rules import (
+    INT,
+    OFFSET_QUESTION,
+    SEEK_IN_LOG,
+    ByArgument,
+    ByOption,
+    ByProcess,
+    Recall,
+    Rule,
+    Works,
+)
 from omprotocol.home_marker import MARKER_PID
 
 FOREIGN: Final = -1
@@ -272,6 +282,7 @@ _IOCTL: Final = ByArgument(
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
         (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD
         (*ioctl_requests.CLONING, *ioctl_requests.ALLOCATING, OFFSET_QUESTION): AT_HOME,
+        (SEEK_IN_LOG,): Recall(Cause.NAMESPACE, "seek in a log whose offset another process shares"),
         (0x5452,): _SIGNAL_DRIVEN,  # FIOASYNC
     },
     ByArgument(1, {(0x8900,): Recall(Cause.NAMESPACE, "use a network interface")}, _OTHER_REQUEST, mask=0xFF00),

@@ -20,6 +20,8 @@ class JailNeeds:
     """The same for these ranges of addresses."""
     offset_watch: bytes = b""
     """The result of `watching_offsets`."""
+    log_inodes: frozenset[int] = frozenset()
+    """The logs whose offsets other processes use."""
     tracked: dict[str, int] = field(default_factory=dict)
     """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
     terminal_fd: int | None = None

@@ -110,7 +110,7 @@ class GuestOffsets:
         self._guest = guest
         self._watched = watched = arrival.prepare.section(WatchedOffsets)
         arrival.needs.offset_watch = watching_offsets(watched.at_home, list(watched.logs))
-        self.log_inodes = {inode for inodes in watched.logs.values() for inode in inodes}
+        self.log_inodes = arrival.needs.log_inodes = frozenset[int]().union(*watched.logs.values())
         self.needless = NeedlessCalls()
         self.is_watching = False
 

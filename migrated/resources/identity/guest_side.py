@@ -16,7 +16,7 @@ from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
-from migrated.resources.identity.identities import pair_with_home
+from migrated.resources.identity.identities import pair_with_home, with_logs
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.signal_handlers import take_sigaction
@@ -49,6 +49,7 @@ class GuestIdentity(GuestSide):
             raise ValueError("it has a seccomp filter of its own, so its system calls cannot be intercepted")
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
+        self._identities = with_logs(self._identities, arrival.needs.log_inodes)
         self._emulator = StatEmulator(self._root, partial(translate_by_table, self._identities))
         self.emulators.append(self._emulator)
         for pid, (main, *_) in held.items():

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Collection, Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,8 @@ from migrated.resources.identity.messages import HomeNumbers
 _DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "fd", "stdin", "stdout", "stderr")
 _RESTRICTED: Final = (1 << 64) - 1
 """The device of the first row, which matches no file and carries `HomeNumbers.restricted` to translate.c."""
+_COMMON_LOG: Final = _RESTRICTED - 1
+"""The device of the last rows, which carry the inode numbers of contested logs to translate.c."""
 _FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))
 
 
@@ -39,6 +42,11 @@ def pair_with_home(home: HomeNumbers, jail: Jail) -> Identities:
 def pair_standing_jail(home: HomeNumbers, init_pid: int, cluster_files: str | None) -> Identities:
     """The translation for a standing jail, without /proc and /dev/pts, which differ by job.  May block on home."""
     return _pair(home, init_pid, [path for path in _file_systems(cluster_files) if path not in OWN_MOUNTS])
+
+
+def with_logs(identities: Identities, inodes: Iterable[int]) -> Identities:
+    """The translation for a job, with its contested logs."""
+    return replace(identities, rows=(*identities.rows, *(DeviceRow(_COMMON_LOG, inode, 0, 0) for inode in inodes)))
 
 
 def _pair(home: HomeNumbers, init_pid: int, mounts: Collection[str]) -> Identities:

@@ -11,7 +11,7 @@ from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.linux.seccomp_notify import STATS, InterceptedCall
 from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
-from migrated.resources.identity.identities import pair_standing_jail
+from migrated.resources.identity.identities import pair_standing_jail, with_logs
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
 from migrated.resources.identity.signal_handlers import take_sigaction
@@ -64,7 +64,7 @@ class JobIdentity(GuestSide):
         super().__init__(guest, arrival)
         arrival.needs.intercepts_stats = True
         self._shared = shared
-        self._later = arrival.prepare.section(HomeNumbers)
+        self._later, self._needs = arrival.prepare.section(HomeNumbers), arrival.needs
         self._calls = ThreadedSyscalls(threads)
         self.emulators.append(self._calls)
 
@@ -84,7 +84,7 @@ class JobIdentity(GuestSide):
 
     @cached_property
     def _identities(self) -> Identities:
-        return self._shared.identities_of(self._job, self._later)
+        return with_logs(self._shared.identities_of(self._job, self._later), self._needs.log_inodes)
 
     @cached_property
     def _emulator(self) -> StatEmulator:

@@ -12,6 +12,7 @@
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, SEEK_END = 2, STDERR = 2, O_APPEND = 02000 };
+enum { AT_EMPTY_PATH = 0x1000, AT_STATX_DONT_SYNC = 0x4000 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
@@ -25,9 +26,11 @@ enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x54
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
+#define COMMON_LOG (~1UL)                                     /* as in identities.py */
 #define KERNEL_DIRECTORY "/.openmosix-kernel/"                /* as in core/fuse_root.py */
 #define QUESTION_FLAGS 0x6F4D3F3F                             /* as in core/syscall_rules.py */
 #define OFFSET_QUESTION 0xC0086F4D                            /* as in core/syscall_rules.py */
+#define SEEK_IN_LOG 0x6F4E                                    /* as in core/syscall_rules.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
 typedef unsigned long word;
@@ -333,11 +336,25 @@ static long access_as_at_home(const struct registers *asked) {
     return flags & ST_NOEXEC ? -EACCES : flags ? -EROFS : 0;
 }
 
+/* Whether the descriptor writes to a log with a shared offset. The filter does not know the numbers of duplicates. */
+static int is_common_log(long fd) {
+    const volatile struct row *row = table.rows + table.count;
+    if (row == table.rows || row[-1].device != COMMON_LOG) return 0;
+    union { struct statx status; char whole[256]; } found;
+    char no_path = 0;
+    struct registers asked = {STATX, fd, (long)&no_path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, 0, (long)&found, 0, 0};
+    if (call(&asked, HOOK_MARK) || make_device(found.status.major, found.status.minor) != table.served) return 0;
+    while (--row > table.rows && row->device == COMMON_LOG)
+        if (row->inode == found.status.inode) return promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR);
+    return 0;
+}
+
 /* A host's kernel knows neither where an append has landed, nor what others have written to a shared standard output. */
 static long seek_as_at_home(const struct registers *asked) {
     long here, at_home;
-    int fd = asked->rdi;
-    if (table.count && (int)asked->rdx == SEEK_CUR && ((fd && fd <= STDERR) || promptly(FCNTL, fd, F_GETFL, 0) & O_APPEND)) {
+    int fd = asked->rdi, is_log = is_common_log(fd), is_relative = (int)asked->rdx == SEEK_CUR;
+    if (is_log && (asked->rsi || !is_relative)) promptly(IOCTL, fd, SEEK_IN_LOG, 0); /* it returns at home */
+    if (table.count && is_relative && (is_log || (fd && fd <= STDERR) || promptly(FCNTL, fd, F_GETFL, 0) & O_APPEND)) {
         at_home = here = promptly(LSEEK, fd, 0, SEEK_CUR);
         if (here >= 0 && !promptly(IOCTL, fd, OFFSET_QUESTION, (long)&at_home) && at_home != here)
             return asked->rsi ? promptly(LSEEK, fd, at_home + asked->rsi, SEEK_SET) : at_home;

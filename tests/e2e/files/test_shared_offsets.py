@@ -106,6 +106,18 @@ def test_the_offset_of_a_log_counts_the_bytes_of_all_writers(home: Node, how: st
         assert parent("open('log').read()") == "abcx"
 
 
+@pytest.mark.parametrize("how", AWAY)
+def test_a_duplicate_of_a_log_has_the_same_offset(home: Node, how: str) -> None:
+    with family(home, how, opening(1, "os.O_WRONLY")) as (parent, child, is_away):
+        child("(copy := os.dup(1)), os.dup2(os.open(os.devnull, os.O_WRONLY), 1)")
+        parent("os.write(1, b'ab')")
+        assert child("os.write(copy, b'c'), os.lseek(copy, 0, 1)") == "(1, 3)"
+        assert child("os.lseek(os.open('file', 0), 1, 0), os.lseek(os.open('other', os.O_CREAT | 1), 2, 0)") == "(1, 2)"
+        assert is_away()
+        assert (child("os.lseek(copy, 1, 0), os.write(copy, b'x')"), is_away()) == ("(1, 1)", False)
+        assert parent("os.lseek(1, 0, 1), open('file').read()") == "(2, 'axc')"
+
+
 @pytest.mark.parametrize(
     ("how", "flags", "write", "size"),
     [
