@@ -26,7 +26,7 @@ _ROLES: Final = "read", "mapped", "appended", "written"
 """A later role takes precedence."""
 _ALWAYS_COPIED_BYTES: Final = 1 << 20
 _SMALL_BYTES: Final = 64 << 20
-"""Up to this size, input has a digest, and logs and mapped data are stored although a restart rarely needs them."""
+"""Up to this size, input has a digest, and logs of >> and mapped data are stored, though rarely needed."""
 _OPEN_MAX: Final = 512
 
 
@@ -63,9 +63,14 @@ class _UsedFile:
         return "a reboot has removed it" if is_temporary(self.path) else ""
 
     @property
+    def is_redirected(self) -> bool:
+        """Whether the job was started as with >log.  A shell would empty the file if the restart repeats that."""
+        return any(use.role == "written" and use.is_standard_output for use in self._uses)
+
+    @property
     def is_worth_storing(self) -> bool:
         is_small = self.is_always_copied or self.status.st_size <= _SMALL_BYTES
-        return bool(self.risk) or (is_small and self.role != "read")
+        return bool(self.risk) or self.is_redirected or (is_small and self.role != "read")
 
     def warning(self, why_no_copy: str) -> str:
         return f"{self.path} is not stored, so a restart is refused once {self.risk}: {why_no_copy}"
@@ -84,6 +89,7 @@ class NamedFiles:
         self._held = contextlib.ExitStack()
         self.unprotected: list[str] = []
         """A clause for each file that a restart may need, and that is too large to be stored."""
+        self.notices: list[str] = []
 
     def add_while_frozen(self, job: SavedJob) -> None:
         """Add what the job could change.  Reflinks, programs and libraries are only opened."""
@@ -128,6 +134,8 @@ class NamedFiles:
                 self._out.add(frames.DATA, PLACE.pack(copy, offset), data)
         elif file.risk:
             self.unprotected.append(file.warning(why_not))
+        elif file.is_redirected:
+            self.notices.append(f"{file.path} is too large to be stored, so a restart with >{file.path} would lose it.")
         self._describe(file, file.fd, copy if is_stored else None)
         if file.role == "mapped" and _version_of(file.status) != _version_of(os.fstat(file.fd)):
             raise MosixError("replaced", f"{file.path} has just been changed")

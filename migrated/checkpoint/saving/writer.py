@@ -93,7 +93,7 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
                 _sync_file_systems(job, files, os.path.dirname(path), around.tmpdir)
                 set_fate(draft.file.fileno(), JobFate.ENDED)
         size = draft.file.tell()
-    found = findings(job, around, rules, named.unprotected, _notices_of(answer))
+    found = findings(job, around, rules, named.unprotected, [*_notices_of(answer), *named.notices])
     found.notices.extend(f"{clause}." for clause in found.unprotected)
     if job.reads_stream:
         found.notices.append(f"Process {pid} reads a pipe or socket from outside, so a restart will need --new-input.")

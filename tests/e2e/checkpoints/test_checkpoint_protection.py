@@ -212,6 +212,20 @@ def test_a_repeated_redirection_loses_nothing_of_the_log(desk: Desk, first: str)
     assert text(desk, "log") == ALL_LINES
 
 
+def test_a_repeated_redirection_loses_nothing_of_a_large_log(desk: Desk) -> None:
+    script = f"exec 3>&1 >log; head -c 65M /dev/zero; echo waiting 20 >&3; exec 3>&-; {UNTIL_GO}; echo end; exit 7"
+    desk.end(desk.start("sh", "-c", script))
+    desk.allow(20)
+    desk.run("sh", "-c", "exec mosrun --restart saved >log", status=7)
+    assert (desk.path / "log").read_bytes().rpartition(b"\0") == (bytes((65 << 20) - 1), b"\0", b"end\n")
+
+
+def test_a_log_beyond_the_limit_is_named_at_the_save(desk: Desk) -> None:
+    script = f"exec 3>&1 >log; head -c 2M /dev/zero; echo waiting 20 >&3; exec 3>&-; {UNTIL_GO}"
+    job = desk.start("env", "OPENMOSIX_CHECKPOINT_COPY_MB=1", "sh", "-c", script)
+    assert "/log would lose it" in desk.save(job.pid, "chkexit").stderr
+
+
 @pytest.mark.parametrize(("why", "call"), [("PR_SET_MDWE", "65, 1"), ("secure bits", "8, 1")])
 def test_a_restart_frees_no_caller_of_its_restrictions(desk: Desk, why: str, call: str) -> None:
     confined = (
