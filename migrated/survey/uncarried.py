@@ -7,7 +7,7 @@ import fcntl
 import os
 
 from migrated.core.reasons.staying import Why
-from migrated.linux.procfs import fdinfo_field
+from migrated.linux.procfs import fdinfo_field, status_fields
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.probe.maps import read_timers
@@ -24,6 +24,8 @@ def uncarried_reason(facts: ProcessStatus, descriptors: list[Descriptor]) -> Rea
             return Why.CPU_LIMIT()
         if any(int(timer["ClockID"]) < 0 for timer in read_timers(pid)):
             return Why.CPU_TIMER()
+        if _has_waiting_timer(pid):
+            return Why.TIMER_PENDING()
         if all(facts.uids) and _is_closed(pid):
             return Why.NOT_DUMPABLE()
         if read_profile(pid).dispatches_calls:
@@ -34,6 +36,17 @@ def uncarried_reason(facts: ProcessStatus, descriptors: list[Descriptor]) -> Rea
             if _has_owner(pid, entry.fd):
                 return Why.NOTIFIED_DIRECTORY(path=entry.target)
     return NO_REASON
+
+
+def _has_waiting_timer(pid: int) -> bool:
+    """Whether the signal of a POSIX timer is pending and blocked.  Linux cannot set its overrun count."""
+    timers = sum({1 << int(timer["signal"].partition("/")[0]) >> 1 for timer in read_timers(pid)})
+    for tid in os.listdir(f"/proc/{pid}/task") if timers else ():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
+            status = status_fields(f"{pid}/task/{tid}")
+            if (int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)) & int(status["SigBlk"], 16) & timers:
+                return True
+    return False
 
 
 def _is_closed(pid: int) -> bool:

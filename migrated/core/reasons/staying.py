@@ -94,6 +94,7 @@ class Why(Catalog):
         "a signal handler has interrupted code that could not go on with the other node's clock or registers",
         _MOMENT,
     )
+    TIMER_PENDING = "it has not yet taken the blocked signal of one of its timers", _MOMENT
     FAULT_PENDING = "its thread {tid} is about to handle a fault", _MOMENT
 
     # Its relatives and its limits.
@@ -221,6 +222,7 @@ class Why(Catalog):
         "holds a terminal that others use: descriptor {fd} is its master",
         "If it has only inherited that descriptor, start it without: COMMAND {fd}>&- in bash. " + _PARENT,
     )
+    TERMINAL_NUMBER = "a host cannot give its terminal the name {path}", "Start it on a terminal with a lower number."
     SEVERAL_TERMINALS = "more than one terminal", "It can move once it has closed all terminals but one."
     SESSION_TERMINAL = "holds the terminal of a session", "Move the programs of that session instead."
     OTHER_READER = (

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from migrated.core.reasons.staying import Why
+from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import Descriptor, kernel_device
 from migrated.probe.other_holders import identity, is_held_elsewhere
 from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey, internal_terminals
+from migrated.relay.termios import pseudo_terminal_index
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
@@ -23,6 +25,9 @@ class TerminalsCheck(Check):
         """Refuse a session leader on a console: its controlling terminal on the host can only be a pseudo terminal."""
         leads = facts.sid == facts.pid and facts.tty_device != 0
         has_console = any(entry.kind == "tty" and not entry.target.startswith("/dev/pts/") for entry in descriptors)
+        for path in (entry.terminal if entry.kind == "master" else entry.target for entry in descriptors):
+            if (pseudo_terminal_index(path) or 0) > INDEX_LIMIT:
+                return [Why.TERMINAL_NUMBER(path=path)]
         return [Why.CONSOLE()] if leads and has_console else []
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import Descriptor
 from migrated.relay.messages import Data, InputWanted, TerminalInputUnread
+from migrated.relay.termios import pseudo_terminal_index
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placed_home import PlacerSide, refusal_of
 from migrated.resources.tty.home_side import HomeTerminal
@@ -27,6 +29,8 @@ class PlacerTerminal(PlacerSide, HomeTerminal):
         for entry in terminals:
             if entry.key != terminals[0].key:
                 raise refusal_of(entry, "a second terminal")
+            if (pseudo_terminal_index(entry.target) or 0) > INDEX_LIMIT:
+                raise refusal_of(entry, "a terminal whose number a host cannot give")
         return descriptors
 
     def describe(self, prepare: Prepare, move: Move) -> None:

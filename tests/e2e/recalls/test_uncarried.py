@@ -1,5 +1,7 @@
 """A process stays at home, or comes home, with what would not hold on another node."""
 
+from functools import partial
+
 import pytest
 
 from tests.e2e.conftest import PYTHON, ask, migrate, start
@@ -36,6 +38,20 @@ int main(void) {
 }
 """
 """Waits for a line before, in and after a handler that has interrupted the vdso."""
+ASKS = r"""
+#define _GNU_SOURCE
+#include <pthread.h>
+#include <signal.h>
+#include <sys/mman.h>
+static void *asks(void *signals) { return sigwaitinfo(signals, 0), (void *)(long)mlockall(MCL_FUTURE); }
+"""
+ASKING_THREAD = """
+    static sigset_t all, own;
+    sigfillset(&all), sigaddset(&own, SIGUSR1);
+    pthread_sigmask(SIG_SETMASK, &all, 0), pthread_create(&(pthread_t){0}, 0, asks, &own);
+    pthread_sigmask(SIG_SETMASK, &own, 0);
+"""
+"""With these, SIGUSR1 makes another thread ask for a recall."""
 
 
 @pytest.mark.parametrize("reason", REQUESTS)
@@ -58,3 +74,54 @@ def test_no_move_is_made_in_a_handler_that_has_interrupted_the_vdso(home):
             assert "a signal handler has interrupted code" in refused.stderr
             assert ask(job, "") == "later"
             migrate(home, job, target)
+
+
+@pytest.mark.needs("gcc")
+def test_a_recall_waits_for_a_handler_that_has_interrupted_the_vdso(home):
+    source = IN_VDSO.replace("int main(void) {", "int main(void) {" + ASKING_THREAD)
+    home.run(["gcc", "-xc", "-", "-o", "/tmp/in_vdso"], data=f"{ASKS}{source}".encode())
+    with start(home, "mosrun", "-l", "--no-recovery", "/tmp/in_vdso", user="om") as job:
+        migrate(home, job, 2)
+        assert ask(job, "") == "waits"
+        home.run(["kill", "-USR1", str(job.pid)])
+        explain = partial(home.run, ["mosctl", "explain", str(job.pid)])
+        home.wait_for(lambda: "a signal handler has interrupted" in explain().stdout, "the recall's failure", 90)
+        assert (where(home, job), ask(job, "")) == (2, "later")
+        home.wait_for(lambda: where(home, job) != 2, "the recall", 90)
+
+
+@pytest.mark.parametrize(
+    ("reason", "taking", "ending"),
+    [
+        (
+            "the blocked signal of one of its timers",
+            "signal.pthread_sigmask(0, [14]), libc.timer_create(1, None, ctypes.byref(timer := ctypes.c_long())), "
+            "libc.timer_settime(timer, 0, struct.pack('4q', 0, 10**6, 0, 10**6), None), signal.sigwait([14])",
+            "libc.timer_delete(timer)",
+        ),
+        (
+            "cannot give its terminal the name",
+            "masters = [os.open('/dev/ptmx', os.O_RDWR) for _ in range(514)]; [*map(os.close, masters[:-1])]",
+            "os.close(masters[-1])",
+        ),
+    ],
+    ids=["timer", "terminal"],
+)
+def test_it_stays_while_it_has_what_a_move_would_change(home, reason, taking, ending):
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, f"import signal; {taking}")
+        assert reason in home.run(["migrate", str(job.pid), "2"], check=False).stderr
+        ask(job, ending)
+        migrate(home, job, 2)
+
+
+def test_a_child_inherits_a_terminal_that_was_taken_away(home):
+    """Without TIOCSCTTY, which is a precaution: a session leader takes the first terminal that it opens."""
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, "ends = os.openpty(); name = os.ttyname(ends[1]); up, down = os.pipe(), os.pipe(); 0")
+        migrate(home, job, 2)
+        member = "os.write(up[1], b'!'), os.read(down[0], 1), os._exit(libc.open(b'/dev/tty', 0) < 0)"
+        leader = f"os.setsid(), os.open(name, os.O_RDWR), os.fork() or ({member}), os._exit(os.wait()[1] >> 8)"
+        assert ask(job, f"os.fork() or ({leader}); os.read(up[0], 1)") == "b'!'"
+        migrate(home, job, "home")
+        assert ask(job, "os.write(down[1], b'!'); os.wait()[1]") == "0"
