@@ -75,9 +75,11 @@ CASES = {
         "time.monotonic() + signal.getitimer(0)[0] < end + 0.001",
     ],
     "timer-overruns": [
+        "0",
         "signal.pthread_sigmask(0, [14]), libc.timer_create(1, None, ctypes.byref(timer := ctypes.c_long())), "
         "libc.timer_settime(timer, 0, struct.pack('4q', 0, 10**6, 0, 10**6), None), (began := time.monotonic()), "
         "time.sleep(0.5)",
+        "$ migrate PID home",
         "(time.monotonic() - began) * 1000 - 5 < (signal.sigwait([14]) and libc.timer_getoverrun(timer))",
     ],
     "page-faults": [
@@ -209,6 +211,7 @@ NEEDS = {"javac-counters": ["javac"]}
 PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
 """These start on the host instead of moving."""
 NOT_AWAY_AT_THE_END = {
+    "timer-overruns",
     "vfork-pid",
     "peer-pid",
     "all-processors",

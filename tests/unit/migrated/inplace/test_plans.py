@@ -204,3 +204,9 @@ def test_a_forwarded_signal_keeps_its_sender_and_value() -> None:
 
 def test_the_deputy_code_has_a_syscall_instruction_for_injected_calls() -> None:
     assert blob.CODE[blob.SITE_OFFSET : blob.SITE_OFFSET + 2] == b"\x0f\x05"
+
+
+def test_a_mapping_with_inherited_pages_is_completed_in_a_second_piece() -> None:
+    present, wanted = [anonymous(1, 3)], [anonymous(1, 5)]
+    assert [(step.start, step.end) for step in layout_steps(present, wanted)] == [(P, 5 * P)]
+    assert [(step.start, step.end) for step in layout_steps(present, wanted, [(P, P)])] == [(3 * P, 5 * P)]
