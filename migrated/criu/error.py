@@ -21,7 +21,7 @@ _LOG_TAIL_BYTES = 256 * 1024
 
 
 WANTS_TERMINAL = Why.WANTS_TERMINAL()
-_SIGNALED = ("task interruption", "si_code=", "is in unexpected state")
+_SIGNALED = ("task interruption", "si_code=", "is in unexpected state", "Individually stopped")
 _TRANSIENT = ("Dangling connection", "in-flight socket", "with specified index", *_SIGNALED)
 """Parts of the log's lines that mark a failure as transient.
 

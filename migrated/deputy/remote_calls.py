@@ -64,7 +64,8 @@ def run_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], _Result])
         finally:
             tracee.put_back()
     finally:
-        tracee.detach(stop=bool(tracee.swallowed))
+        tracee.repeat_stop()
+        tracee.detach()
 
 
 @contextlib.contextmanager

@@ -54,7 +54,8 @@ def restart_program(
         os.kill(deputy.pid, signal.SIGKILL)
         raise
     finally:
-        tracee.detach(stop=bool(tracee.swallowed))
+        tracee.repeat_stop()
+        tracee.detach()
 
 
 def _write_call(tracee: Tracee, program: ProgramStart) -> tuple[int, int, int]:

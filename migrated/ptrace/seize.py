@@ -175,6 +175,8 @@ def _wait_all(tracees: list[Tracee]) -> None:
 def release_all(tracees: list[Tracee]) -> None:
     """Detach from all threads, delivering any SIGSTOP that was intercepted while they were traced."""
     _wait_all(tracees)
+    for tracee in tracees:  # before any thread runs, and can take a SIGCONT that has come since
+        tracee.repeat_stop()
     # The main thread last: if it has exited, it can be reaped only after the others.
     for tracee in reversed(tracees):
-        tracee.detach(stop=bool(tracee.swallowed))
+        tracee.detach()

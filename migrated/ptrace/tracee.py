@@ -614,21 +614,21 @@ class Tracee:
             self.set_registers(registers)
             self.set_mask(self.saved_mask)
 
-    def detach(self, stop: bool = False) -> None:
-        """Detach from the thread and close its memory descriptor. Never raises for a dead thread.
+    def repeat_stop(self) -> None:
+        """Send a SIGSTOP again that was intercepted while it was traced, unless a SIGCONT has arrived since."""
+        with contextlib.suppress(ProcessGone, ProcessLookupError):
+            if self.swallowed and signal.SIGCONT not in map(signal_number, self.pending(shared=True)):
+                os.kill(self.tid, signal.SIGSTOP)
 
-        `stop`: deliver a SIGSTOP that was intercepted while it was traced, unless a SIGCONT has arrived since.
-        """
+    def detach(self) -> None:
+        """Detach from the thread and close its memory descriptor. Never raises for a dead thread."""
         self.close()
-        signo = int(signal.SIGSTOP) if stop else 0
         try:
-            if stop and signal.SIGCONT in map(signal_number, self.pending(shared=True)):
-                signo = 0
-            _ptrace(_DETACH, self.tid, 0, signo)
+            _ptrace(_DETACH, self.tid)
         except ProcessGone:
-            self._detach_late(signo)
+            self._detach_late()
 
-    def _detach_late(self, signo: int) -> None:
+    def _detach_late(self) -> None:
         """Wait briefly for the thread to stop, and detach. If it has died, reap it so that its parent is notified."""
         deadline = time.monotonic() + _REAP_TIMEOUT_S
         while time.monotonic() < deadline:
@@ -640,7 +640,7 @@ class Tracee:
                 return
             if tid:
                 with contextlib.suppress(ProcessGone):
-                    _ptrace(_DETACH, self.tid, 0, signo)
+                    _ptrace(_DETACH, self.tid)
                     return
             time.sleep(0.001)
 
