@@ -11,7 +11,7 @@ import os
 from collections.abc import Collection, Iterator
 
 from migrated.linux.cached_stat import stat_cached
-from migrated.linux.spawn import SHIM_NAMES
+from migrated.linux.process_title import is_helper
 from migrated.probe.blocked_reads import OWN_TERMINAL, wanted_bytes
 from migrated.probe.status import ProcessStatus, ProcessVanished, children_or_empty, parent_of, read_facts
 from migrated.probe.tree import Survey
@@ -71,5 +71,5 @@ def _group_of(pid: int) -> int | None:
 
 
 def _is_outside(facts: ProcessStatus, sessions: set[int]) -> bool:
-    """Whether the process is outside `sessions`.  A home shim does not count: it reads for a job that is away."""
-    return facts.sid not in sessions and (facts.uid, facts.comm) != (0, SHIM_NAMES["home"])
+    """Whether the process is outside `sessions`.  Shims do not count: they read for jobs that are away."""
+    return facts.sid not in sessions and not is_helper(facts.pid, "home", "placer")
