@@ -29,6 +29,7 @@ from migrated.criu.locate import CriuInstallation, find_criu
 from migrated.criu.prefork import PreforkedHelper
 from migrated.criu.swrk import start_worker, worker_socketpair
 from migrated.criu.syscall_overrides import overridden_syscalls, restricted_ids
+from migrated.images.address_space import extend_reserved_ranges, forget_lone_vvar
 from migrated.images.empty_packets import add_empty_packets, find_empty_packets
 from migrated.images.eventfd import mark_semaphores
 from migrated.images.external_unix import forget_peers
@@ -46,6 +47,7 @@ from migrated.images.user_namespace import forget_user_namespace
 from migrated.linux import syscalls
 from migrated.linux.process_title import set_title
 from migrated.linux.seccomp_notify import is_jail_filter
+from migrated.probe.reserved_memory import reserved_ranges
 from migrated.probe.status import ProcessVanished, descendants, security_label
 
 DEFAULT_GHOST_LIMIT_BYTES = 256 << 20
@@ -118,6 +120,7 @@ class RunningDump:
             renumber_write_ends(self.request.images_dir, self.request.parted_pipes)
             forget_peers(self.request.images_dir, _external_inodes(self.request.external))
             forget_sizes(self.request.images_dir)
+            forget_lone_vvar(self.request.images_dir)
             randomize_ghost_ids(self.request.images_dir)
             name_ghost_directories(self.request.images_dir)
             forget_finished_calls(self.request.images_dir, self.request.pid)
@@ -180,11 +183,14 @@ def _stream(request: DumpRequest) -> list[int]:
 def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, object]:
     try:
         images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
-        empty = find_empty_packets(_process_tree(request.pid), _external_inodes(request.external))
-        with _criu_access(request):
+        tree = _process_tree(request.pid)
+        empty = find_empty_packets(tree, _external_inodes(request.external))
+        reserved = {pid: ranges for pid in tree if (ranges := reserved_ranges(pid))}
+        with _criu_access(request, reserved):
             result = _run_worker(request, place, images_fd)
         if interrupted_threads(request.log_path):
             return dict(_DIED)
+        extend_reserved_ranges(request.images_dir, reserved)
         add_empty_packets(request.images_dir, empty)
         use_hard_links(request.images_dir)  # not in `collect`: only the host's root may follow /proc/PID/map_files
         return {"ret": result}
@@ -224,7 +230,7 @@ def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -
 
 
 @contextlib.contextmanager
-def _criu_access(request: DumpRequest) -> Iterator[None]:
+def _criu_access(request: DumpRequest, reserved: dict[int, dict[int, int]]) -> Iterator[None]:
     """Let CRIU read the target's limits and seccomp state.
 
     Uses syscall_overrides.py.  If the target has seccomp filters of its own, this process takes on the target's real
@@ -236,6 +242,7 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
             request.unscanned,
             request.hidden_fds,
             request.hidden_mappings,
+            reserved,
             skips_links=request.leave_running,
             before_release=partial(repeat_lost_stops, request.log_path),
         ):

@@ -9,7 +9,8 @@
 * ioctl(2) PAGEMAP_SCAN: in ranges whose pages openMosix sends itself, CRIU finds none.  It would otherwise pin each of
   them in a pipe, which takes 0.1 s per GiB.
 * getdents64(2): descriptors that stay at home are missing from /proc/PID/fd, so CRIU does not touch them.
-* openat(2): in the same way, mappings that stay at home are missing from /proc/PID/smaps.
+* openat(2): in the same way, mappings that stay at home are missing from /proc/PID/smaps.  A reserved range
+  (probe/reserved_memory.py) has only its first page there.
 * linkat(2): CRIU gives an open file that has lost its name a new link in the user's directory, and removes that link
   again if the process is left running.  No restore can use it (images/hard_links.py), so the call only appears to
   succeed.  Otherwise the directory's times would change, and inotify would report the link.
@@ -41,6 +42,7 @@ from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, without
+from migrated.core.x86 import PAGE_BYTES
 from migrated.criu.aborted_dump import channels_kept_open
 from migrated.linux.disks.file_systems import file_system_of
 from migrated.linux.kernel_features import PAGEMAP_SCAN
@@ -49,7 +51,7 @@ from migrated.linux.poll import readable
 from migrated.linux.procfs import read_memory, read_path_argument, status_fields
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer_with_descriptor
 from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.maps import SMAPS, smaps_without
+from migrated.probe.maps import SMAPS, smaps_entries
 from migrated.probe.sockets.state import CLOSED, copy_socket, is_of_other_namespace, is_tcp_or_udp
 from migrated.ptrace.fd_state import read_limits
 
@@ -78,6 +80,7 @@ class _Omissions(NamedTuple):
     unscanned: _Ranges
     hidden: _Numbers
     unmapped: _Numbers
+    shortened: _Numbers
 
 
 @contextlib.contextmanager
@@ -85,6 +88,7 @@ def overridden_syscalls(
     unscanned: _Ranges | None = None,
     hidden: _Numbers | None = None,
     unmapped: _Numbers | None = None,
+    shortened: _Numbers | None = None,
     *,
     skips_links: bool = False,
     before_release: _BeforeRelease = list,
@@ -94,6 +98,7 @@ def overridden_syscalls(
     Those processes must exit before the block ends.
     `unscanned`: by PID, the ranges in which CRIU finds no pages.
     `hidden`: by PID, the descriptors that it does not find.  `unmapped`: the same for mappings, by their starts.
+    `shortened`: the mappings of which it finds only the first page.
     `skips_links`: it makes no hard links.  `before_release` is called once, before it lets go of the first thread,
     and returns the processes that it has stopped.
     The calling thread keeps the filter afterwards.  Raises OSError.
@@ -101,14 +106,15 @@ def overridden_syscalls(
     reader, writer = os.pipe()
     server = threading.Thread(
         target=_serve,
-        args=(reader, _Omissions(unscanned or {}, hidden or {}, unmapped or {}), before_release),
+        args=(reader, _Omissions(unscanned or {}, hidden or {}, unmapped or {}, shortened or {}), before_release),
         name="CRIU's questions",
     )
     server.start()  # before the filter, which it would inherit
     try:
         wanted = {_SYS_GETDENTS64: bool(hidden)}
         wanted[_SYS_LINKAT] = skips_links
-        program = _filter([call for call in wanted if wanted[call]], scans=bool(unscanned), opens=bool(unmapped))
+        calls = [call for call in wanted if wanted[call]]
+        program = _filter(calls, scans=bool(unscanned), opens=bool(unmapped or shortened))
         os.write(writer, struct.pack("i", _listener(program)))
         yield
     finally:
@@ -242,7 +248,7 @@ def _answer_all(listener: int, control_fd: int, omissions: _Omissions, before_re
                 answer = _answer_listing(caller, arguments, omissions.hidden)
             elif call == _SYS_OPENAT:
                 opening = InterceptedCall(identifier, caller, call, tuple(arguments), 0)
-                if _open_without_mappings(listener, opening, omissions.unmapped):
+                if _open_without_mappings(listener, opening, omissions):
                     continue
                 answer = _CONTINUE
             elif call == _SYS_GETSOCKOPT:
@@ -318,13 +324,17 @@ def _entries_except(names: Collection[bytes], entries: bytes) -> Iterator[bytes]
         entries = entries[length:]
 
 
-def _open_without_mappings(listener: int, call: InterceptedCall, unmapped: _Numbers) -> bool:
+def _open_without_mappings(listener: int, call: InterceptedCall, omissions: _Omissions) -> bool:
     """Answer the open of such a process's smaps with an edited copy.  Returns False for any other open."""
     if read_path_argument(call.tid, call.words[1]) != SMAPS.encode():
         return False
     pid = int(os.path.basename(os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}")))
     with open(os.memfd_create(SMAPS), "wb") as copy:
-        copy.write(smaps_without(pid, unmapped.get(pid, ())))
+        for entry in smaps_entries(pid):
+            if (start := int(entry[: entry.index(b"-")], 16)) in omissions.shortened.get(pid, ()):
+                copy.write(b"%x-%x%s" % (start, start + PAGE_BYTES, entry[entry.index(b" ") :]))
+            elif start not in omissions.unmapped.get(pid, ()):
+                copy.write(entry)
         copy.flush()
         os.lseek(copy.fileno(), 0, os.SEEK_SET)
         answer_with_descriptor(listener, call, copy.fileno(), cloexec=False)

@@ -101,13 +101,9 @@ class BodySnapshot:
         """
         memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            pagemap = os.open(f"/proc/{self.pid}/pagemap", os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                for mapping in self.state.mappings:
-                    if not mapping.is_special and not mapping.is_shared:
-                        yield from _own_pages(memory, pagemap, mapping)
-            finally:
-                os.close(pagemap)
+            private = [one for one in self.state.mappings if not one.is_special and not one.is_shared]
+            for start, length in own_pages(self.pid, [(one.start, one.end - one.start) for one in private]):
+                yield from _chunks(memory, start, start + length)
         finally:
             os.close(memory)
         yield from self.shared_pages(set() if told is None else told)
@@ -288,14 +284,13 @@ def _shared_pages(pid: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:
         os.close(memory)
 
 
-def _own_pages(memory: int, pagemap: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:
-    for address, end in own_pages(pagemap, mapping):
-        while address < end:
-            data = os.pread(memory, min(CHUNK_BYTES, end - address), address)
-            if not data:
-                raise ProcessGone(0)
-            yield address, data
-            address += len(data)
+def _chunks(memory: int, address: int, end: int) -> Iterator[tuple[int, bytes]]:
+    while address < end:
+        data = os.pread(memory, min(CHUNK_BYTES, end - address), address)
+        if not data:
+            raise ProcessGone(0)
+        yield address, data
+        address += len(data)
 
 
 def _from_timers(queues: list[list[bytes]]) -> list[bytes]:

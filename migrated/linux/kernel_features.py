@@ -74,7 +74,7 @@ class Feature(enum.Enum):
     PAGEMAP_SCAN = "pagemap-scan"
     """6.7: PAGEMAP_SCAN finds the pages in use without reading an entry for every page.
 
-    Without it, the whole page map is read, and a process that reserves more than 1 TiB while away cannot come home.
+    Without it, the whole page map is read, and a process that maps over 1 TiB with access cannot come home.
     """
     WRITE_TRACKING = "write-tracking"
     """6.7: a userfaultfd in asynchronous write-protect mode, with PAGEMAP_SCAN, tracks which pages are written.

@@ -2,7 +2,7 @@
 
 `mapping_reasons` is cheap.  The other checks make the kernel walk page tables, which takes about 10 ms per GiB.
 
-A tree that comes to reserve too much address space while away can only be restored in place, and before Linux 6.7 only
+A tree that comes to map too much unused memory while away can only be restored in place, and before Linux 6.7 only
 up to 1 TiB.  /proc does not show a protection key that no mapping uses.  Such a key stays allocated in the deputy, and
 its first use causes a recall.
 """

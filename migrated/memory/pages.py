@@ -48,9 +48,7 @@ def extents(mappings: Iterable[Mapping]) -> list[Run]:
 
 def own_runs(pid: int, areas: Sequence[Run], but: Sequence[Run] = ()) -> list[Run]:
     """The private anonymous pages in `areas`, except those in `but`."""
-    with open(f"/proc/{pid}/pagemap", "rb", buffering=0) as pagemap:
-        mappings = (Mapping(start, start + length, "", 0, 0, "") for start, length in areas)
-        return without([(low, high - low) for one in mappings for low, high in own_pages(pagemap.fileno(), one)], but)
+    return without(list(own_pages(pid, areas)), but)
 
 
 def used_runs(pid: int, areas: Sequence[Run]) -> list[Run]:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from migrated.probe.maps import Mapping
+from migrated.probe.maps import Mapping, vdso_of
 
 Read = Callable[[int, int], bytes]
 """Reads a process's memory: (address, size) -> bytes."""
@@ -19,13 +19,13 @@ _SEARCHED_BYTES: Final = 16 << 20
 """The code of a larger static program is not searched: the process is stopped during the search."""
 
 
-def library_code(mappings: Iterable[Mapping], *, with_constants: bool = False) -> list[Mapping]:
+def library_code(mappings: list[Mapping], *, with_constants: bool = False) -> list[Mapping]:
     """The code of the C library and its loader, or of a static program.  Empty while the library is not loaded yet.
 
     Code that begins at offset 0 shares its mapping with constants, which could look like instructions.  Such a static
     program counts only `with_constants`.
     """
-    code = _code(mappings)
+    code = _patchable_code(mappings)
     libraries = [one for one in code if _LIBRARY.search(one.name)]
     loaders = [one for one in code if _LOADER.search(one.name)]
     if libraries or loaders:
@@ -44,9 +44,9 @@ def library_name(mappings: Iterable[Mapping]) -> str:
     return [*names[:1], *filter(_LIBRARY.search, names)][-1] if names else "unknown"
 
 
-def merged_glibc(mappings: Iterable[Mapping]) -> Mapping | None:
+def merged_glibc(mappings: list[Mapping]) -> Mapping | None:
     """The code of the process's C library; None unless it has exactly one, of glibc 2.34 or later."""
-    found = [one for one in _code(mappings) if _MERGED_GLIBC.search(one.name)]
+    found = [one for one in _patchable_code(mappings) if _MERGED_GLIBC.search(one.name)]
     return found[0] if len(found) == 1 else None
 
 
@@ -59,6 +59,11 @@ def relocated_constants(mappings: list[Mapping]) -> list[Mapping]:
     parts = [one for one in mappings if name and one.name == name and one.flags == "r--p"]
     data = [one for one in mappings if one.name == name and one.flags == "rw-p" and _LOADER.search(name)]
     return [one for one in parts if one.end - one.start <= _SEARCHED_BYTES][-1:] + data
+
+
+def _patchable_code(mappings: list[Mapping]) -> list[Mapping]:
+    """A process that has unmapped its vdso is an emulator, which runs code only from pages that it knows of."""
+    return _code(mappings) if vdso_of(mappings) else []
 
 
 def _code(mappings: Iterable[Mapping]) -> list[Mapping]:

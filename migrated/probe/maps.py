@@ -137,10 +137,9 @@ def mapped_ids(pid: int) -> set[tuple[str, str]]:
     return set(re.findall(r" (\w+:\w+) (\d+) ", read_proc(pid, "maps").decode("latin-1")))
 
 
-def smaps_without(pid: int, starts: Container[int]) -> bytes:
-    """The contents of /proc/PID/smaps without the mappings that start at these addresses.  Raises OSError."""
-    entries = filter(None, _SMAPS_ENTRY.split(read_proc(pid, SMAPS)))
-    return b"".join(entry for entry in entries if int(entry[: entry.index(b"-")], 16) not in starts)
+def smaps_entries(pid: int) -> list[bytes]:
+    """The lines of /proc/PID/smaps for each mapping.  The kernel walks all page tables.  Raises OSError."""
+    return list(filter(None, _SMAPS_ENTRY.split(read_proc(pid, SMAPS))))
 
 
 def _maps_line(line: str) -> MapsLine:

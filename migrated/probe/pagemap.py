@@ -1,4 +1,4 @@
-"""Finds the private anonymous pages of a mapping, whether resident or swapped out.  Read-only."""
+"""Finds the private anonymous pages of a process, whether resident or swapped out.  Read-only."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ import fcntl
 import os
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from migrated.core.page_runs import Run
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import PAGEMAP_SCAN, Feature
-from migrated.probe.maps import Mapping
+from migrated.probe.reserved_memory import RANGE_MIN_BYTES, reserved_ranges
 
 _AT_ONCE_PAGES = 1 << 20
 # Top byte of a pagemap entry: 0x80 present, 0x40 swapped, 0x20 page of a file, 0x04 guard region, which counts as
@@ -24,14 +25,21 @@ _PRESENT_OR_SWAPPED = 1 << 3 | 1 << 4
 _RUN = re.compile(rb"\x01+")
 
 
-def own_pages(pagemap: int, mapping: Mapping) -> Iterator[tuple[int, int]]:
-    """Start and end of each run of private pages, ascending.  `pagemap`: open /proc/PID/pagemap.  Raises OSError."""
-    begin, last = mapping.start // PAGE_BYTES, mapping.end // PAGE_BYTES
+def own_pages(pid: int, areas: Sequence[Run]) -> Iterator[Run]:
+    """The runs of private pages in `areas`, in their order.  No run spans two areas.  Raises OSError."""
+    is_slow = any(length >= RANGE_MIN_BYTES for _, length in areas) and not kernel_features.has(Feature.PAGEMAP_SCAN)
+    reserved = reserved_ranges(pid) if is_slow else {}
+    with open(f"/proc/{pid}/pagemap", "rb", buffering=0) as pagemap:
+        for start, length in areas:
+            yield from _runs(pagemap.fileno(), reserved.get(start, start) // PAGE_BYTES, (start + length) // PAGE_BYTES)
+
+
+def _runs(pagemap: int, begin: int, last: int) -> Iterator[Run]:
     while (begin := _next_used(pagemap, begin, last)) < last:
         count = min(_AT_ONCE_PAGES, last - begin)
         own = os.pread(pagemap, count * 8, begin * 8)[7::8].translate(_IS_OWN)
         for run in _RUN.finditer(own):
-            yield (begin + run.start()) * PAGE_BYTES, (begin + run.end()) * PAGE_BYTES
+            yield (begin + run.start()) * PAGE_BYTES, len(run[0]) * PAGE_BYTES
         begin += count
 
 

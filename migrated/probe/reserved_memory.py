@@ -1,28 +1,48 @@
-"""Detects address space that is reserved but unused; sanitizers and some runtimes reserve terabytes.  Read-only.
+"""Detects address space that is mapped but unused; sanitizers and some runtimes have terabytes.  Read-only.
 
 CRIU's dump takes 4 MB and about 20 ms for each GiB of private mappings, whether they have pages or not
-(create_page_pipe in criu/page-pipe.c).
+(create_page_pipe in criu/page-pipe.c).  It is therefore shown only the first page of a *reserved range*: a large
+anonymous mapping without access and without pages.
 """
 
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterable
 from typing import Final
 
 from migrated.core.reasons.staying import Why
-from migrated.probe.maps import maps_lines
+from migrated.linux.procfs import read_proc
+from migrated.probe.maps import maps_lines, smaps_entries
 from migrated.probe.status import ProcessVanished, read_facts
 from omprotocol.reason import NO_REASON, Reason
 
 DUMP_LIMIT_BYTES: Final = 128 << 30
-"""With more reserved space than this, a dump would keep a process frozen for more than a few seconds."""
+"""With more unused space than this, a dump would keep a process frozen for more than a few seconds."""
 PAGEMAP_LIMIT_BYTES: Final = 1 << 40
 """The corresponding limit for reading all of /proc/PID/pagemap."""
+RANGE_MIN_BYTES: Final = 1 << 30
+_NO_ACCESS: Final = re.compile(rb"^([0-9a-f]+)-([0-9a-f]+) ---p \S+ 00:00 0 ", re.MULTILINE)
+_HAS_PAGES: Final = re.compile(rb"^(Rss|Swap): +[1-9]", re.MULTILINE)
+
+
+def reserved_ranges(pid: int) -> dict[int, int]:
+    """The end of each reserved range, by its start; empty if the process has ended.  May walk all its page tables."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        if _large_without_access(read_proc(pid, "maps")):
+            empty = (entry for entry in smaps_entries(pid) if not _HAS_PAGES.search(entry))
+            return _large_without_access(b"".join(empty))
+    return {}
+
+
+def _large_without_access(lines: bytes) -> dict[int, int]:
+    bounds = ((int(start, 16), int(end, 16)) for start, end in _NO_ACCESS.findall(lines))
+    return {start: end for start, end in bounds if end - start >= RANGE_MIN_BYTES}
 
 
 def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) -> Reason:
-    """A refusal reason if these processes together reserve too much address space; otherwise ""."""
+    """A refusal reason if these processes together have too many unused mappings; otherwise ""."""
     processes = []
     for pid in pids:
         with contextlib.suppress(ProcessVanished):
@@ -38,8 +58,8 @@ def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) ->
 
 
 def _dumped_bytes(pid: int) -> int:
-    """The total size of the mappings that CRIU dumps: all except shared mappings of files that still have a name."""
-    total = 0
+    """The total size of the mappings that CRIU dumps: all except reserved ranges and shared files with a name."""
+    total = -sum(end - start for start, end in reserved_ranges(pid).items())
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for line in maps_lines(pid):
             if not line.is_shared or line.name.endswith(" (deleted)"):

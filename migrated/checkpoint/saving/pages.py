@@ -15,6 +15,7 @@ from migrated.checkpoint.saving.handshake import EARLY
 from migrated.core.page_runs import Run, split
 from migrated.linux.buffers import buffer
 from migrated.linux.credentials import Credentials
+from migrated.memory.pages import extents
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.rounds import Precopy
 from migrated.memory.stream import Part, Sent
@@ -102,13 +103,7 @@ def _is_open_to(user: Credentials, pid: int) -> bool:
 
 def _own_runs(pid: int, state: BodyState) -> Iterator[Run]:
     """No run spans two mappings."""
-    pagemap = os.open(f"/proc/{pid}/pagemap", os.O_RDONLY)
-    try:
-        for mapping in state.mappings:
-            if not mapping.is_special and not mapping.is_shared:
-                yield from ((start, end - start) for start, end in own_pages(pagemap, mapping))
-    finally:
-        os.close(pagemap)
+    return own_pages(pid, extents(one for one in state.mappings if not one.is_special and not one.is_shared))
 
 
 def _blocks(runs: Iterable[Run]) -> Iterator[Run]:

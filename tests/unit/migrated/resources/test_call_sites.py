@@ -107,6 +107,8 @@ def test_another_library_of_the_same_name_and_size_is_searched_again():
 
 def test_constants_and_half_loaded_programs_are_left_alone():
     program, loader = Mapping(0, 16, "r-xp", 4096, 1, "/a.out"), Mapping(32, 48, "r-xp", 4096, 2, "/ld-2.31.so")
-    assert library_code([program]) == [program]
-    assert library_code([program, loader]) == []
-    assert library_code([Mapping(0, 16, "r-xp", 0, 1, "/a.out")]) == []
+    vdso = Mapping(64, 80, "r-xp", 0, 0, "[vdso]")
+    assert library_code([program, vdso]) == [program]
+    assert library_code([program, loader, vdso]) == []
+    assert library_code([Mapping(0, 16, "r-xp", 0, 1, "/a.out"), vdso]) == []
+    assert library_code([program]) == []
