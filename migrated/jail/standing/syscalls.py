@@ -91,12 +91,10 @@ _CHANGED: Final[dict[str, Rule]] = {
     "mmap": _narrowed(
         _RULES["mmap"], ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, ANYWHERE, mask=_MAP_SHARED_ANONYMOUS)
     ),
-    "memfd_create": _narrowed(_RULES["memfd_create"], _precaution("create a memfd")),
     "flock": _LOCK,
     "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK, (_F_GETLK, _F_OFD_GETLK): _LOCK_TEST}),
     "pidfd_open": _recall(_PIDFD),
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
-    "timer_create": _precaution("create a POSIX timer"),
     "prctl": _except("prctl", {(PR_SET_NAME,): EMULATED}),
     "socket": _sockets(UNIX_SOCKET),
     "socketpair": _sockets(UNIX_SOCKET),

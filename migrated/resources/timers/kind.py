@@ -18,7 +18,9 @@ from migrated.probe.maps import read_status
 from migrated.ptrace.posix_timers import SKIPPED_IDS_MAX
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.home_side import HomeSide, Move
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.interface.resource import Resource
+from migrated.resources.interface.standing_site import per_job
 from migrated.wire.messages import Prepare, Section
 from omprotocol.bounded_dict import BoundedDict
 
@@ -50,6 +52,10 @@ class HomeTimers(HomeSide):
         prepare.add(TimerIds(kernel_features.has(Feature.TIMER_RESTORE_IDS)))
 
 
+class PlacerTimers(PlacerSide, HomeTimers):
+    """The same for a placed job."""
+
+
 class GuestTimers(GuestSide):
     syscalls = (Call.TIMER_CREATE,)
 
@@ -68,4 +74,4 @@ class GuestTimers(GuestSide):
         return True
 
 
-TIMERS = Resource("timers", home=HomeTimers, guest=GuestTimers)
+TIMERS = Resource("timers", home=HomeTimers, guest=GuestTimers, placer=[PlacerTimers], placed=per_job(GuestTimers))

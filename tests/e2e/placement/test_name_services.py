@@ -95,6 +95,16 @@ def test_a_process_with_the_cache_asks_nscd_while_it_is_away_and_gets_the_cache_
             migrate(lab.home, process, "home")
 
 
+def test_a_tree_that_was_forked_away_can_leave_again_after_a_lookup_at_home(lab: PlacedLab) -> None:
+    with away(lab, "moved") as process:
+        child = ask(process, "(os := __import__('os')).fork() or os._exit(os.read(os.pipe()[0], 1))")
+        migrate(lab.home, process, "home")
+        assert (ask(process, LOOKUPS), ask(process, HAS_CACHE)) == (ANSWERS, "True")
+        migrate(lab.home, process, 2)
+        assert (ask(process, LOOKUPS), ask(process, IS_AWAY)) == (ANSWERS, "True")
+        assert ask(process, f"os.kill({child}, 9), os.wait()[1]") == "(None, 9)"
+
+
 def test_a_process_with_the_cache_is_saved_and_asks_nscd_after_its_restart(lab: PlacedLab) -> None:
     with start(lab.home, PYTHON, "-c", EVALUATES, user="om") as process:
         assert ask(process, f"({LOOKUPS}), {HAS_CACHE}") == f"({ANSWERS}, True)"

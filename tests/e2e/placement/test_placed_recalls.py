@@ -223,9 +223,9 @@ def test_a_job_comes_home_without_its_program_and_directory(home: Node) -> None:
 
 
 def test_a_precaution_that_cannot_bring_the_job_home_lets_the_call_run(home: Node) -> None:
-    memfd = f"{PYTHON} -IS -c \"import os; os.memfd_create('x'); print('made')\""
+    shares = f"{PYTHON} -IS -c \"import mmap; mmap.mmap(-1, 4096); print('made')\""
     with barring(home.path_of("/tmp")), placed_shell(home) as process:
-        assert ask(process, f"bash -c '{BAR_RESTORE_IN_PLACE}; \"$@\"; :' - {memfd}") == "made"
+        assert ask(process, f"bash -c '{BAR_RESTORE_IN_PLACE}; \"$@\"; :' - {shares}") == "made"
         assert ask(process, WHERE) == "away"
 
 

@@ -345,7 +345,7 @@ def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
     assert job.output() == ""
     entries = [(*placed_entry_for(call.number), call.words) for call in job.calls]
     assert [(name, isinstance(decide(rule, words, ()), Recall)) for name, rule, words in entries] == [
-        *((name, True) for name in ("socketpair", "mmap", "memfd_create", "flock", "fcntl", "socket")),
+        *((name, True) for name in ("socketpair", "mmap", "flock", "fcntl", "socket")),
         *((name, True) for name in ("pidfd_open", "socketpair", "unshare", "clone", "socket")),
         ("connect", False),
     ]

@@ -10,6 +10,19 @@ from typing import NamedTuple
 _ECHO_C = "int puts(const char *); int main(int count, char **words) { return puts(words[1]) < 0; }"
 _ECHO_JAVA = """class Echo { public static void main(String[] words) throws Exception {
     System.exit(new ProcessBuilder("echo", words[0]).inheritIO().start().waitFor()); } }"""
+_RUNTIME_C = """#define _GNU_SOURCE
+#include <stdio.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+int main(int count, char **words) {
+    int code = memfd_create("code", 0);
+    char *heap = mmap(0, 1l << 40, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (ftruncate(code, 4096) || usleep(20000) || mprotect(heap, 4096, PROT_READ | PROT_WRITE)) return 1;
+    char *seen = mmap(0, 4096, PROT_READ, MAP_SHARED, code, 0);
+    strcpy(mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, code, 0), words[1]);
+    return usleep(20000) || puts(strcpy(heap, seen)) < 0;
+}"""
 _GIT = "git -C shared/repository -c user.name=worker -c user.email=worker@localhost"
 
 
@@ -21,6 +34,7 @@ class Tool(NamedTuple):
 
 TOOLS = {
     "sanitizer": Tool('./checked "$2"', f"echo '{_ECHO_C}' | gcc -fsanitize=address,undefined -xc - -o checked"),
+    "runtime": Tool('./runtime "$2"', f"echo '{_RUNTIME_C}' | gcc -xc - -o runtime"),
     "compiler": Tool(
         """cd "$1"; echo 'int puts(const char *); int main(void) { return puts(ITEM) < 0; }' > item.c
         gcc -O1 -DITEM="\\"$2\\"" -c item.c; gcc item.o -o item; ./item"""
