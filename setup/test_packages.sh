@@ -15,6 +15,7 @@ install_optional "the tests" "
 /usr/bin/script=bsdutils
 /usr/bin/tmux=tmux
 /usr/bin/strace=strace
+/usr/bin/valgrind=valgrind
 /usr/bin/time=time
 /usr/bin/Rscript=r-base-core
 /usr/bin/octave-cli=octave

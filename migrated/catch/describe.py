@@ -16,6 +16,7 @@ from typing import Final
 
 from migrated.catch.command import read_exec_call
 from migrated.catch.description import JobOwner, ProgramStart
+from migrated.core.call_options import personality_name
 from migrated.core.login_rights import LOGIN_CAPABILITIES, is_privileged
 from migrated.core.processor import native_argument
 from migrated.core.reasons.placing import NotPlaced, StaysHome
@@ -230,7 +231,8 @@ def _attributes(pid: int) -> Attributes:
     if not os.sched_getaffinity(pid) >= os.sched_getaffinity(0) or attributes.policy not in _POLICIES:
         raise StaysHome(NotPlaced.START_SCHEDULING())
     if attributes.personality & ~_PERSONALITY:
-        raise StaysHome(NotPlaced.START_INHERITED_STATE(what=f"the personality {attributes.personality:#x}"))
+        name = personality_name(attributes.personality & ~_PERSONALITY)
+        raise StaysHome(NotPlaced.START_INHERITED_STATE(what=f"the personality {name}"))
     return attributes
 
 

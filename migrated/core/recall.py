@@ -6,6 +6,8 @@ import enum
 import errno
 from typing import Final, NamedTuple
 
+from omprotocol.reason import Reason
+
 
 class Cause(enum.StrEnum):
     """The cause of a recall.  The values are part of the shim protocol."""
@@ -107,3 +109,10 @@ RULES: Final = {
         "it was about to watch with epoll a descriptor that a process at home shares", RUNS_AWAY, is_optional=True
     ),
 }
+
+
+def placed_reason(cause: Cause, name: str) -> Reason:
+    """Why a placed job is recalled.  For a mapping, it comes home even if no other process uses the file."""
+    if cause is Cause.MAPPING:
+        cause, name = Cause.SYSTEM_CALL, f"map {name} shared"
+    return Reason(RULES[cause].text.format(name=name), cause.value, {"name": name})

@@ -55,7 +55,7 @@ class Recall:
     """The verdict that the call is held until the process is at home.
 
     `action` completes "it was about to ..." for the causes that have no text of their own; {call} is the call's name.
-    {argument} is the name of its socket option or ioctl request.
+    {argument} is the name of its option or request.
     """
 
     cause: Cause

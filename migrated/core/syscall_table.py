@@ -43,6 +43,7 @@ ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
 EMULATED: Final = Works.EMULATED
 RECALL: Final = Recall(Cause.SYSTEM_CALL)
+_OTHER_OPTION: Final = Recall(Cause.SYSTEM_CALL, "call {call} with {argument}")
 _IN_PLACE: Final = Recall(Cause.NAMESPACE)
 _NOT_IMPLEMENTED: Final = ANYWHERE
 """The number is reserved, and every kernel answers ENOSYS."""
@@ -166,7 +167,7 @@ _PRCTL: Final = ByArgument(
         (0x5356_4D41,): ANYWHERE,  # SET_VMA, which only names a mapping
         (21, 22): _SECCOMP,
     },
-    RECALL,
+    _OTHER_OPTION,
 )
 _ARCH_PRCTL: Final = ByArgument(
     0,
@@ -177,7 +178,7 @@ _ARCH_PRCTL: Final = ByArgument(
         (0x1023,): Recall(Cause.AMX),  # REQ_XCOMP_PERM
         (0x5001,): Recall(Cause.SYSTEM_CALL, "enable a shadow stack"),  # SHSTK_ENABLE, which the loader calls
     },
-    RECALL,
+    _OTHER_OPTION,
 )
 _KEYRING: Final = Recall(Cause.SYSTEM_CALL, "use a kernel keyring")
 _LANDLOCK: Final = Recall(Cause.SYSTEM_CALL, "use Landlock")
@@ -212,7 +213,7 @@ _MADVISE: Final = ByArgument(
         tuple(range(9, 26)): ANYWHERE,  # REMOVE to COLLAPSE
         (102, 103): ANYWHERE,  # GUARD_INSTALL, GUARD_REMOVE
     },
-    RECALL,
+    _OTHER_OPTION,
 )
 _RLIMIT_CPU, _RLIMIT_CORE = 0, 4
 _LIMITS_CPU: Final = Recall(Cause.SYSTEM_CALL, "limit its CPU time")
@@ -265,7 +266,7 @@ _FCNTL: Final = ByArgument(
         (1035, 1036): _CACHE_HINT,  # get and set: RW_HINT
         (8, 10, 15, 1024, 1026): _SIGNAL_DRIVEN,  # SETOWN, SETSIG, SETOWN_EX, SETLEASE, NOTIFY
     },
-    RECALL,
+    _OTHER_OPTION,
 )
 _OTHER_REQUEST: Final = Recall(Cause.SYSTEM_CALL, "use the ioctl {argument}")
 _IOCTL: Final = ByArgument(

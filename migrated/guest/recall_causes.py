@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
+from migrated.core.call_options import call_option_name
 from migrated.core.inet_options import option_name
 from migrated.core.ioctl_requests import request_name
 from migrated.core.recall import Cause
@@ -80,4 +81,6 @@ class RecallCauses:
 
 
 def _argument_of(name: str, call: InterceptedCall) -> str:
-    return request_name(call.words[1] & INT) if name == "ioctl" else option_name(call.integer(1), call.integer(2))
+    if name == "ioctl":
+        return request_name(call.words[1] & INT)
+    return call_option_name(name, call.words) or option_name(call.integer(1), call.integer(2))

@@ -20,7 +20,7 @@ from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.reasons.placing import HOST_LOST
 from migrated.core.reasons.returning import WhyNotBack
-from migrated.core.recall import RULES
+from migrated.core.recall import placed_reason
 from migrated.deputy.remote_calls import reap_child
 from migrated.home.become_deputies import begin_serving, make_originals_deputies, record_deputies
 from migrated.home.dispatch import HomeDispatcher
@@ -157,7 +157,7 @@ class DeputyPhase:
             return HOST_LOST
         if (wanted := self._recalls.last_wanted) is None:
             return NO_REASON
-        return Reason(RULES[wanted.cause].text.format(name=wanted.name), wanted.cause.value, {"name": wanted.name})
+        return placed_reason(wanted.cause, wanted.name)
 
     def close(self) -> None:
         """Release what a new shim for this process would need."""

@@ -12,12 +12,14 @@ import os
 import resource
 import stat
 from collections.abc import Container
+from pathlib import Path
 
 import msgspec
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
+from migrated.linux.syscalls import CAP_SYS_RESOURCE, has_capability
 from migrated.probe.fd_kinds import DescriptorKind, kind_of
 from migrated.probe.paths import read_path
 from migrated.probe.status import ProcessVanished, read_rlimits
@@ -27,6 +29,8 @@ _OTHER_END = 1 << 30  # pipe inodes are sequential, so no other pipe of the tree
 _ACCESS_MASK = os.O_ACCMODE
 _SPARE = 6
 """How many free descriptors a move needs: the deputy's three, and a copy of each."""
+_CRIU_OWN, _TABLE_STEP = 32, 128
+"""CRIU keeps its own descriptors above all others, and below a multiple of the step (criu/servicefd.c)."""
 SET, COUNTER = "anon_inode:[eventpoll]", "anon_inode:[eventfd]"
 SIGNALS, TIMER = "anon_inode:[signalfd]", "anon_inode:[timerfd]"
 
@@ -107,6 +111,18 @@ def descriptor_limit_reason(pid: int) -> Reason:
         limit = descriptor_limit(pid)
         if limit - sum(int(name) < limit for name in os.listdir(f"/proc/{pid}/fd")) < _SPARE:
             return Why.DESCRIPTOR_LIMIT(limit=limit, pid=pid)
+    return NO_REASON
+
+
+def high_descriptor_reason(pid: int, dormant: Container[int] = ()) -> Reason:
+    """A refusal reason if CRIU, with the limits that it gets on this node, could not restore a descriptor's number."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended, or is closed
+        highest = max((fd for fd in map(int, os.listdir(f"/proc/{pid}/fd")) if fd not in dormant), default=0)
+        if highest + _CRIU_OWN + _TABLE_STEP > limit and has_capability(CAP_SYS_RESOURCE):
+            limit = int(Path("/proc/sys/fs/nr_open").read_text())
+        if highest > (most := limit - limit % _TABLE_STEP - _CRIU_OWN):
+            return Why.HIGH_DESCRIPTOR(fd=highest, most=most)
     return NO_REASON
 
 

@@ -11,6 +11,7 @@ import contextlib
 import os
 from functools import partial
 
+from migrated.core.call_options import personality_name
 from migrated.core.dormant_memory import DormantMapping
 from migrated.core.login_rights import is_privileged
 from migrated.core.reasons.staying import Why
@@ -20,7 +21,7 @@ from migrated.linux.guest_cgroup import is_guest
 from migrated.linux.process_title import is_debugger, is_helper
 from migrated.linux.procfs import read_mount_ids, status_field
 from migrated.memory.check import mapping_reasons
-from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
+from migrated.probe.fds import Descriptor, descriptor_limit_reason, high_descriptor_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
 from migrated.probe.network_filters import filtered_group
 from migrated.probe.relatives import PROXY_CHILD_NAME, sharing_reasons, tree_reasons
@@ -119,6 +120,7 @@ class _TreeReading:
         if for_move:
             for facts in (root, *members):
                 self._limits += filter(None, [uncarried_reason(facts, self._tables.get(facts.pid, []))])
+                self._limits += filter(None, [high_descriptor_reason(facts.pid, self._dormant)])
 
     def survey(self, left: tuple[DormantMapping, ...]) -> Survey:
         """The survey if these mappings stay at home.  Raises ProcessVanished."""
@@ -264,7 +266,7 @@ def _execution_reasons(pid: int) -> list[Reason]:
         if is_32_bit(pid):
             reasons.append(Why.PROGRAM_32_BIT())
         if (personality := personality_of(pid)) & ~_CARRIED_PERSONALITY:
-            reasons.append(Why.PERSONALITY(personality=personality))
+            reasons.append(Why.PERSONALITY(personality=personality_name(personality & ~_CARRIED_PERSONALITY)))
     except FileNotFoundError as gone:
         raise ProcessVanished(pid) from gone
     except OSError:

@@ -12,7 +12,7 @@ from migrated.core.refusals import listed
 from migrated.core.syscall_table import numbers_of
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.procfs import status_field
-from migrated.probe.fds import descriptor_limit_reason
+from migrated.probe.fds import descriptor_limit_reason, high_descriptor_reason
 from migrated.probe.relatives import exit_signal_reason, thread_reason
 from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.sockets.fds_in_flight import in_flight_reason
@@ -101,6 +101,8 @@ def acquired_reason(pids: Collection[int], own_session: int) -> Reason:
             if reason := descriptor_limit_reason(pid) or listed(
                 [why for one in checks for why in one.acquired_reasons(pid)]
             ):
+                return reason
+            if reason := high_descriptor_reason(pid):
                 return reason
             if facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason

@@ -10,13 +10,14 @@ from typing import Final
 
 from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, PORTABLE_BUILD, NotMoved
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
-from migrated.core.reasons.staying import NO_SHADOW_STACK, Why
+from migrated.core.reasons.staying import NO_DEBUGGER_FIFO, NO_SHADOW_STACK, Why
 from migrated.core.recall import Cause
 from omdiscd.migration.recalls import SENT_HOME
 from omprotocol.no_remedy import LEAVE_SINGLY, NEXT_LEAVES, NOT_NEEDED, PASSING
 from omprotocol.reason import HOME_HAD_ROOM, Reason, as_reason
 
-CHANGE_PROGRAM: Final = "Only a change to the program would let it run elsewhere."
+MOVED_LATER: Final = "A run that lasts longer can be moved afterwards, unless it keeps that state or does so again."
+MOVED_INSTEAD: Final = "Give each run more work: a run that lasts longer may be moved instead."
 UNEXPLAINED: Final = "No remedy is known. While such a run lasts, mosctl explain PID says more."
 _OWN_COPY: Final = "Give each run its own copy of that file."
 _AFTER_THE_RUNS: Final = "Let each run write a file of its own, without locks, and merge them afterwards."
@@ -49,6 +50,7 @@ _AFTER_RECALL: Final = {
 }
 _NOT_PLACED: Final = {
     NotPlaced.START_ONLY_LINKS: NOT_NEEDED,
+    NotPlaced.START_PRIVILEGED: "Use a program without those privileges, since a host grants none.",
     NotPlaced.START_HOST_FULL: ADMINISTRATOR,
     NotPlaced.START_HOST_FAILED: DOCTOR,
     NotPlaced.START_NO_PIDS: FEWER_AT_ONCE,
@@ -58,15 +60,16 @@ _NOT_PLACED: Final = {
     **dict.fromkeys((NotPlaced.START_ENDED, NotPlaced.START_SIGNAL_PENDING, NotPlaced.START_FILE_CHANGED), PASSING),
 }
 _BY_CODE: Final[dict[str, str]] = {
-    **{cause: _AFTER_RECALL.get(cause, CHANGE_PROGRAM) for cause in Cause},
-    **{why.code: _NOT_PLACED.get(why, CHANGE_PROGRAM) for why in NotPlaced},
+    **{cause: _AFTER_RECALL.get(cause, MOVED_LATER) for cause in Cause},
+    **{why.code: _NOT_PLACED.get(why, MOVED_INSTEAD) for why in NotPlaced},
     **dict.fromkeys(SENT_HOME, ADMINISTRATOR),
-    "input": CHANGE_PROGRAM,
+    "input": MOVED_LATER,
     HOST_LOST.code: PASSING,
 }
 _INSPECTS: Final = "inspect processes"
 _BY_CALL: Final = {
     **dict.fromkeys(("lock a file", "use an OFD lock", "ask which process holds a lock"), _AFTER_THE_RUNS),
+    "open a FIFO": f"Use a pipe made with | instead. {NO_DEBUGGER_FIFO}",
     "enable a shadow stack": NO_SHADOW_STACK,
     _INSPECTS: "Turn that off. To see whether a process lives, kill -0 works on any node.",
 }

@@ -8,7 +8,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from balancer.reasons import NotMoved
-from migrated.core.recall import Cause
+from migrated.core.recall import Cause, placed_reason
 from migrated.probe.maps import SEMAPHORE_PREFIX
 from omdiscd.io.program_keys import siblings_key
 from omprotocol.bounded_dict import BoundedDict
@@ -45,6 +45,8 @@ class RecallOrder(msgspec.Struct, frozen=True):
     @property
     def reason(self) -> Reason:
         """`why` as a value.  Its code is the `cause`, if there is one."""
+        if self.was_placed and self.cause == Cause.MAPPING:
+            return placed_reason(Cause.MAPPING, self.name)
         return Reason(self.why, self.cause, {"name": self.name}) if self.cause else as_reason(self.why)
 
     @property

@@ -8,7 +8,7 @@ from typing import Final
 from omprotocol.catalog import Catalog
 from omprotocol.errors import MosixError
 
-_START_THERE: Final = "Such a process cannot move; to use another node, start it there."
+_START_THERE: Final = "Such a process cannot move; to use another node, log in there and start it."
 _MOMENT: Final = "Try again in a moment."
 _LATER: Final = "Try again when that has changed."
 _PARENT: Final = "Try the parent of all processes involved."
@@ -16,10 +16,14 @@ _TOGETHER: Final = "Processes that share memory can only move together, as one p
 _CLOSE: Final = "It can move once it has closed that descriptor."
 _CLOSE_DEVICE: Final = "It can move once it has closed the device."
 _CLOSE_SOCKET: Final = "It can move once it has closed that socket."
+_UNMAP_DEVICE: Final = "It can move once it has unmapped and closed the device."
 _UNMAP: Final = "It can move once it has unmapped that file."
 _DETACH: Final = "Detach the debugger or tracer first."
 _CHILD_ENDED: Final = "It can move once process {member} has ended."
 NO_SHADOW_STACK: Final = "To do without that protection, start the job with GLIBC_TUNABLES=glibc.cpu.x86_shstk=off."
+NO_DEBUGGER_FIFO: Final = (
+    "If the FIFO is for a debugger, switch that off: --vgdb=no for Valgrind, DOTNET_EnableDiagnostics=0 for .NET."
+)
 _NO_IO_URING: Final = "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring."
 
 
@@ -75,7 +79,7 @@ class Why(Catalog):
     CHANGED_ROOT_WITH_MOUNTS = "changed root directory, with devices or file systems in it", _START_THERE
     PROGRAM_32_BIT = "32-bit program", _START_THERE
     STARTED_32_BIT = "it runs a 32-bit program", _LATER
-    PERSONALITY = "personality {personality:#x}", _START_THERE
+    PERSONALITY = "personality {personality}", _START_THERE
     AMX = "it has enabled the processor's AMX tiles", _START_THERE
     REGISTERS_IN_USE = (
         "it has data in registers that the processor of node {node} lacks",
@@ -135,13 +139,13 @@ class Why(Catalog):
         "monkey",
     )
     SYSTEM_V_MEMORY = "it has System V shared memory attached", "It can move once it has detached that.", "monkey"
-    MAPPED_DEVICE = "it has the memory of a device mapped", _CLOSE_DEVICE, "mmap_dev"
-    NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _CLOSE_DEVICE, "mmap_dev"
+    MAPPED_DEVICE = "it has the memory of a device mapped", _UNMAP_DEVICE, "mmap_dev"
+    NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _UNMAP_DEVICE, "mmap_dev"
     FORKED_MEMORY = (
         "it shares memory since a fork, and a move would make {copies_mib} MiB of copies",
         "Each process comes home with its own copy, so it moves only if its home has room for that.",
     )
-    RESERVED_MEMORY = "it reserves {reserved_gib} GiB of address space, far more than it uses", _START_THERE
+    RESERVED_MEMORY = "it has {reserved_gib} GiB of memory mapped, far more than it uses", _START_THERE
     HUGE_PAGES = "it has reserved huge pages (hugetlb) mapped", _START_THERE
     USERFAULTFD = "it has memory that a userfaultfd manages", _START_THERE
     LINUX_AIO = "it uses Linux AIO", _START_THERE
@@ -161,6 +165,10 @@ class Why(Catalog):
     DESCRIPTOR_LIMIT = (
         "it uses nearly all of the {limit} descriptors that it may have",
         "Raise its limit with prlimit --pid {pid} --nofile.",
+    )
+    HIGH_DESCRIPTOR = (
+        "it has descriptor {fd} open, and only numbers up to {most} can be restored",
+        "If it keeps descriptors just below its limit, as Valgrind does, start it after ulimit -Sn 1024.",
     )
     NOT_MOUNTED = "descriptor {fd} is a POSIX message queue, or was opened in another mount namespace", _CLOSE
     TWO_MOUNTS = (
@@ -187,7 +195,7 @@ class Why(Catalog):
     )
     DELETED_TOO_LARGE = (
         "it uses {path}, which is deleted and with {size_mib} MB too large to be copied",
-        "It can move once it has closed that file.",
+        "It can move once it has closed and unmapped that file.",
     )
     NAME_CHANGED = "one of its files was renamed or replaced just then", _MOMENT
     FILE_RENAMED = "its file {path} was renamed or replaced just then", _MOMENT
@@ -215,7 +223,8 @@ class Why(Catalog):
     POLLED_PIPE = "descriptor {fd} is a non-blocking or packet-mode pipe that others read too", _PARENT
     FIFO = (
         "has the FIFO {path} open",
-        "A pipe made with | can move. If that is the jobserver of GNU make, run make with --jobserver-style=pipe.",
+        "A pipe made with | can move. If that is the jobserver of GNU make, run make with --jobserver-style=pipe. "
+        + NO_DEBUGGER_FIFO,
     )
     CONSOLE = "leads the session of a console", "Move the programs that it starts instead."
     SHARED_MASTER = (

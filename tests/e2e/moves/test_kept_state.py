@@ -81,12 +81,12 @@ def test_terabytes_of_address_space_are_never_dumped(home: Node) -> None:
     with holder(home, "reserving") as process:
         migrate(home, process, 2)
         ask(process, "begin")
-        assert "it reserves 2048 GiB" in refusal(home, process, 3)
+        assert "it has 2048 GiB of memory mapped" in refusal(home, process, 3)
         if kernel_features.has(Feature.PAGEMAP_SCAN):
             migrate(home, process, "home")
-            assert "it reserves 2048 GiB" in refusal_before_the_offer(home, process)
+            assert "it has 2048 GiB of memory mapped" in refusal_before_the_offer(home, process)
         else:
-            assert "it reserves 2048 GiB" in refusal(home, process, "home")
+            assert "it has 2048 GiB of memory mapped" in refusal(home, process, "home")
         assert ask(process, "report") == "1 2"
 
 

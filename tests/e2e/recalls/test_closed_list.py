@@ -17,6 +17,8 @@ CALLS = {
     "lock a directory or a special file": "checked(libc.flock(os.open('/tmp', 0), 2))",
     "limit its CPU time": "checked(libc.setrlimit(0, (ctypes.c_long * 2)(900, 900)))",
     "call system call 999": "checked(libc.syscall(999))",
+    "call prctl with PR_SET_TSC": "checked(libc.prctl(26, 1, 0, 0, 0))",
+    "call fcntl with F_GETLEASE": "checked(libc.fcntl(os.open('/tmp/recalled.py', 0), 1025))",
     "call getpgid on a process outside its tree": "os.getpgid(1)",
     "create a socket other than TCP, UDP or unix": "socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)",
     "set IP_ADD_MEMBERSHIP on a socket": "socket.socket(2, 2).setsockopt(0, 35, bytes([239, 1, 2, 3, 127, 0, 0, 1]))",

@@ -9,7 +9,7 @@ from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.core.refusals import listed
 from omdiscd.balancing.failed_moves import FailedMoves
-from omdiscd.following.advice import CHANGE_PROGRAM, UNEXPLAINED, with_advice
+from omdiscd.following.advice import MOVED_LATER, UNEXPLAINED, with_advice
 from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.no_remedy import NO_REMEDY
 from omprotocol.reason import HOME_HAD_ROOM, Reason
@@ -41,7 +41,7 @@ def test_every_recall_and_refusal_has_advice_whatever_its_words() -> None:
         (RecallOrder("words", 7, Cause.SYSTEM_CALL, "lock a file (/tmp/{a}.db)"), "Let each run write a file"),
         (RecallOrder("words", 7, Cause.SYSTEM_CALL, "inspect processes with ps"), "Turn that off"),
         (RecallOrder("words", 7, Cause.MAPPING, "/a"), "Give each run its own copy"),
-        (RecallOrder("words", 7, Cause.SYSTEM_CALL, "use a kernel keyring"), CHANGE_PROGRAM),
+        (RecallOrder("words", 7, Cause.SYSTEM_CALL, "use a kernel keyring"), MOVED_LATER),
         (RecallOrder("words", 7, Cause.SYSTEM_CALL, "enable a shadow stack"), "To do without that protection"),
         (RecallOrder(RanSlower.SLOWER_BY_LOCKS(node=2), 7), "Let it compute more"),
     ],
@@ -81,3 +81,13 @@ def test_a_failed_move_has_the_advice_of_its_cause(error, advice):
     failed = FailedMoves(10.0)
     failed.note(7, "job", error, "unmovable", 0.0, is_guest=False)
     assert with_advice(failed.veto(7, 1.0)).advice == advice
+
+
+def test_a_placed_job_that_maps_a_file_is_not_told_of_other_users_or_of_a_copy():
+    why = with_advice(RecallOrder("words", 7, Cause.MAPPING, "/a", was_placed=True).reason)
+    assert (why, why.advice) == ("it was about to map /a shared", MOVED_LATER)
+
+
+@pytest.mark.parametrize("why", [NotPlaced.START_THREADS(), NotPlaced.START_INTERPRETER()])
+def test_a_program_that_only_cannot_be_placed_is_told_that_it_can_move(why):
+    assert "may be moved instead" in with_advice(why).advice

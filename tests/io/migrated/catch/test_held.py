@@ -146,7 +146,7 @@ def test_a_script_is_described_by_its_original_call(shell: Path) -> None:
         ("signal.setitimer(signal.ITIMER_PROF, 100)", "a timer"),
         ("libc.prctl(1, 15, 0, 0, 0)", "prctl"),
         ("libc.prctl(36, 1, 0, 0, 0)", "prctl"),
-        ("libc.personality(0x8)", "personality 0x8"),
+        ("libc.personality(0x8)", "personality PER_LINUX32"),
         ("os.waitid(os.P_PID, os.fork() or os._exit(0), os.WEXITED | os.WNOWAIT)", "had children"),
         ("signal.pthread_sigmask(0, [10]); os.kill(os.getpid(), 10)", "pending"),
         ("os.dup2(os.open('/', os.O_RDONLY), 9)", "descriptor 9 is /"),

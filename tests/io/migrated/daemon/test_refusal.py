@@ -50,8 +50,11 @@ def test_the_parent_is_advised_only_if_it_can_move() -> None:
         (child,) = descendants(parent)
         for pid, more in ((parent, []), (child, [("monkey", "shared-beyond-tree")])):
             error = refusal(pid, survey(pid).reasons, 255)
-            assert error.message.endswith("Such a process cannot move; to use another node, start it there.")
-            assert [(cause, cause.code) for cause in error.causes] == [("personality 0x100000", "personality"), *more]
+            assert error.message.endswith("Such a process cannot move; to use another node, log in there and start it.")
+            assert [(cause, cause.code) for cause in error.causes] == [
+                ("personality MMAP_PAGE_ZERO", "personality"),
+                *more,
+            ]
 
 
 @pytest.mark.fuse
