@@ -138,6 +138,22 @@ ROW(sparse, "", "a hundred GB reserved, a few pages used") {
         }
 }
 
+ROW(reserved, "", "a terabyte reserved without access and used bit by bit, as by the runtime of Haskell") {
+    const size_t all = 1l << 40, part = 1 << 20;
+    char *heap = map(all, PROT_NONE, 0), *closed = map(2l << 30, PROT_NONE, 0), *middle = closed + (1 << 30);
+    CHECK(mprotect(closed, 2l << 30, PROT_READ | PROT_WRITE) == 0);
+    *middle = 7; /* no access, but not empty */
+    catch_faults();
+    for (size_t used = 0; mprotect(closed, 2l << 30, PROT_NONE) == 0 && step(""); used += part) {
+        for (size_t at = 0; at < used; at += part) CHECK(holds((uint64_t *)(heap + at), part, at));
+        CHECK(faults(heap + used, 0) && faults(heap + all - 1, 0));
+        CHECK(msync(heap, all, MS_ASYNC) == 0); /* it has no gap */
+        CHECK(mprotect(heap + used, part, PROT_READ | PROT_WRITE) == 0 && heap[used] == 0);
+        fill((uint64_t *)(heap + used), part, used);
+        CHECK(mprotect(middle, PAGE, PROT_READ) == 0 && *middle == 7);
+    }
+}
+
 ROW(huge_pages, "", "transparent huge pages and madvise") {
     size_t bytes = 8 << 20;
     uint64_t *data = map(bytes, PROT_READ | PROT_WRITE, 0);
@@ -310,6 +326,19 @@ ROW(memfd, "", "a memfd, mapped and read") {
         CHECK(holds(data, PAGE, seed));
         CHECK(pread(fd, &seen, 8, 16) == 8 && seen == mix(seed + 2));
         fill(data, PAGE, seed + 1);
+    }
+}
+
+ROW(memfd_code, "", "code in a memfd that is mapped twice, as .NET and Erlang generate it") {
+    int fd = memfd_create("code", MFD_CLOEXEC);
+    CHECK(ftruncate(fd, 1l << 40) == 0);
+    unsigned char *written = mmap(NULL, PAGE, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 16 * PAGE);
+    int (*run)(void) = mmap(NULL, PAGE, PROT_READ | PROT_EXEC, MAP_SHARED, fd, 16 * PAGE);
+    memcpy(written, "\xb8\0\0\0\0\xc3", 6); /* mov eax, 0; ret */
+    for (int turn = 1; step(""); turn++) {
+        CHECK(run() == turn - 1);
+        memcpy(written + 1, &turn, sizeof turn);
+        CHECK(run() == turn);
     }
 }
 

@@ -92,6 +92,17 @@ ROW(differs_after_exec, "", "the same in a program that was begun away, with tha
     use_vdso_at_every_place();
 }
 
+ROW(unmapped, "", "a process without a vdso, as under Valgrind") {
+    char line[512], *from, *to;
+    struct timespec before = {0}, now;
+    FILE *maps = fopen("/proc/self/maps", "r");
+    while (fgets(line, sizeof line, maps))
+        if (strstr(line, "[vdso]")) CHECK(sscanf(line, "%p-%p", &from, &to) == 2 && munmap(from, to - from) == 0);
+    fclose(maps);
+    for (; step(""); before = now)
+        CHECK(syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &now) == 0 && now.tv_sec >= before.tv_sec);
+}
+
 ROW(droppable, "", "droppable memory, as getrandom has it, stays usable and is wiped in a child") {
     char *state = mmap(NULL, PAGE, PROT_READ | PROT_WRITE, MAP_DROPPABLE | MAP_ANONYMOUS, -1, 0);
     if (state == MAP_FAILED) { /* before Linux 6.11 */
