@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from migrated.core.syscall_rules import is_own_code
 from migrated.probe.maps import Mapping, vdso_of
 
 Read = Callable[[int, int], bytes]
@@ -62,8 +63,13 @@ def relocated_constants(mappings: list[Mapping]) -> list[Mapping]:
 
 
 def _patchable_code(mappings: list[Mapping]) -> list[Mapping]:
-    """A process that has unmapped its vdso is an emulator, which runs code only from pages that it knows of."""
-    return _code(mappings) if vdso_of(mappings) else []
+    """None in an emulator, which runs code only from pages that it knows of.
+
+    It has unmapped the vdso, and has put its program's C library, if any, at an address at which Linux loads none.
+    """
+    code = _code(mappings)
+    is_native = vdso_of(mappings) or any(_LIBRARY.search(one.name) and not is_own_code(one.start) for one in code)
+    return code if is_native else []
 
 
 def _code(mappings: Iterable[Mapping]) -> list[Mapping]:

@@ -74,7 +74,7 @@ def has_found_clock(tracee: Tracee) -> bool:
 
 def _kernels_clock(pid: int, mappings: list[Mapping]) -> bytes:
     vdso_address, vdso = linked_vdso(pid, mappings)
-    return struct.pack("=Q", vdso_address + clock_offset(vdso))
+    return struct.pack("=Q", vdso_address + clock_offset(vdso) if vdso else 0)
 
 
 def _sites(code: Mapping, read: Read) -> list[Site]:
@@ -94,9 +94,9 @@ def search_own_library() -> None:
 
 
 def _pointers(mappings: list[Mapping], read: Read, value: bytes) -> list[int]:
-    """The aligned addresses that hold `value` in `relocated_constants`."""
+    """The aligned addresses that hold `value` in `relocated_constants`.  None for 0: there is no vdso."""
     found = []
-    for one in relocated_constants(mappings):
+    for one in relocated_constants(mappings) if any(value) else ():
         content, at = read(one.start, one.end - one.start), -1
         while (at := content.find(value, at + 1)) >= 0:
             if at % len(value) == 0:

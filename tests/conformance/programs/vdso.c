@@ -94,13 +94,16 @@ ROW(differs_after_exec, "", "the same in a program that was begun away, with tha
 
 ROW(unmapped, "", "a process without a vdso, as under Valgrind") {
     char line[512], *from, *to;
-    struct timespec before = {0}, now;
+    struct rusage before = {0}, now;
     FILE *maps = fopen("/proc/self/maps", "r");
     while (fgets(line, sizeof line, maps))
         if (strstr(line, "[vdso]")) CHECK(sscanf(line, "%p-%p", &from, &to) == 2 && munmap(from, to - from) == 0);
     fclose(maps);
-    for (; step(""); before = now)
-        CHECK(syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &now) == 0 && now.tv_sec >= before.tv_sec);
+    while (step("")) {
+        CHECK(getrusage(RUSAGE_SELF, &now) == 0 && !timercmp(&now.ru_utime, &before.ru_utime, <));
+        while (getrusage(RUSAGE_SELF, &before) == 0 && before.ru_utime.tv_usec / 50000 == now.ru_utime.tv_usec / 50000)
+            for (volatile int i = 0; i < 1000000; i++) continue;
+    }
 }
 
 ROW(droppable, "", "droppable memory, as getrandom has it, stays usable and is wiped in a child") {

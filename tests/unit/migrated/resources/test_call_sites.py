@@ -111,4 +111,8 @@ def test_constants_and_half_loaded_programs_are_left_alone():
     assert library_code([program, vdso]) == [program]
     assert library_code([program, loader, vdso]) == []
     assert library_code([Mapping(0, 16, "r-xp", 0, 1, "/a.out"), vdso]) == []
-    assert library_code([program]) == []
+
+
+def test_a_process_without_a_vdso_is_patched_only_if_linux_has_loaded_its_library():
+    emulated, native = (Mapping(at, at + 16, "r-xp", 4096, 1, "/libc.so.6") for at in (0x4800000, 0x7F00 << 32))
+    assert (library_code([emulated]), library_code([native])) == ([], [native])
