@@ -32,6 +32,7 @@ _RANGE = re.compile(r"([0-9a-f]+)-([0-9a-f]+) ")
 _SMAPS_LINES = re.compile(r"\n([0-9a-f]+-.*|VmFlags:.*|ProtectionKey:.*)")
 SMAPS = "smaps"
 _SMAPS_ENTRY = re.compile(rb"^(?=[0-9a-f]+-)", re.MULTILINE)
+_HAS_PAGES = re.compile(rb"^(Rss|Swap): +[1-9]", re.MULTILINE)
 _PROTECTION_BITS = {"r": 1, "w": 2, "x": 4}
 
 
@@ -140,6 +141,12 @@ def mapped_ids(pid: int) -> set[tuple[str, str]]:
 def smaps_entries(pid: int) -> list[bytes]:
     """The lines of /proc/PID/smaps for each mapping.  The kernel walks all page tables.  Raises OSError."""
     return list(filter(None, _SMAPS_ENTRY.split(read_proc(pid, SMAPS))))
+
+
+def empty_mappings(pid: int) -> set[tuple[int, int]]:
+    """Start and end of each mapping that has no pages, in memory or in swap.  See `smaps_entries`."""
+    ranges = (_RANGE.match(entry.decode("latin-1")) for entry in smaps_entries(pid) if not _HAS_PAGES.search(entry))
+    return {(int(one[1], 16), int(one[2], 16)) for one in ranges if one}
 
 
 def _maps_line(line: str) -> MapsLine:

@@ -8,13 +8,11 @@ anonymous mapping without access and without pages.
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Iterable
 from typing import Final
 
 from migrated.core.reasons.staying import Why
-from migrated.linux.procfs import read_proc
-from migrated.probe.maps import maps_lines, smaps_entries
+from migrated.probe.maps import empty_mappings, maps_lines
 from migrated.probe.status import ProcessVanished, read_facts
 from omprotocol.reason import NO_REASON, Reason
 
@@ -23,22 +21,16 @@ DUMP_LIMIT_BYTES: Final = 128 << 30
 PAGEMAP_LIMIT_BYTES: Final = 1 << 40
 """The corresponding limit for reading all of /proc/PID/pagemap."""
 RANGE_MIN_BYTES: Final = 1 << 30
-_NO_ACCESS: Final = re.compile(rb"^([0-9a-f]+)-([0-9a-f]+) ---p \S+ 00:00 0 ", re.MULTILINE)
-_HAS_PAGES: Final = re.compile(rb"^(Rss|Swap): +[1-9]", re.MULTILINE)
 
 
 def reserved_ranges(pid: int) -> dict[int, int]:
     """The end of each reserved range, by its start; empty if the process has ended.  May walk all its page tables."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        if _large_without_access(read_proc(pid, "maps")):
-            empty = (entry for entry in smaps_entries(pid) if not _HAS_PAGES.search(entry))
-            return _large_without_access(b"".join(empty))
+        closed = (line.bounds for line in maps_lines(pid, " ---p ") if line.permissions == "---p" and line.inode == "0")
+        if large := [(start, end) for start, end in closed if end - start >= RANGE_MIN_BYTES]:
+            empty = empty_mappings(pid)
+            return dict(bounds for bounds in large if bounds in empty)
     return {}
-
-
-def _large_without_access(lines: bytes) -> dict[int, int]:
-    bounds = ((int(start, 16), int(end, 16)) for start, end in _NO_ACCESS.findall(lines))
-    return {start: end for start, end in bounds if end - start >= RANGE_MIN_BYTES}
 
 
 def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) -> Reason:
