@@ -1,4 +1,4 @@
-"""Makes docs/dev/control.md from the verbs that a daemon registers and the `verb_forms.py` of each of its folders.
+"""Makes docs/user/control.md from the verbs that a daemon registers and the `verb_forms.py` of each of its folders.
 
 Usage: .venv/bin/python packaging/control_reference.py
 """
@@ -32,7 +32,7 @@ from omdiscd.control.verb_form import VerbForm  # noqa: E402
 from omdiscd.daemon import Daemon  # noqa: E402
 from omprotocol.paths import Paths  # noqa: E402
 
-TARGET = ROOT / "docs/dev/control.md"
+TARGET = ROOT / "docs/user/control.md"
 SCALARS = {int: "integer", float: "number", bool: "boolean", str: "string", type(None): "null", Any: "any"}
 INTRODUCTION = """\
 # Control verbs
@@ -56,10 +56,10 @@ A path in a checkpoint verb is exact: each byte that is not UTF-8 is one of the 
 Python's `os.fsencode` turns back. Other names are only for showing, and may have U+FFFD or a spelled-out escape.
 Any name may contain control characters, so escape it before you print it.
 
-Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know.
+Released verbs and fields keep working. Ignore fields that you do not know.
 
 If its caller closes the connection, a request that changes something goes on, except that emptying this node starts no
-further move. Work that only serves the answer [ends](requests.md#work-for-a-client).
+further move. Work that only serves the answer ends.
 
 A client in a PID namespace below the daemon's gets the error `other-pid-namespace` for `process.list`, and for every
 request with the argument `pid`. So does a client outside the daemon's namespace whose request has `"own_pids": true`

@@ -1,7 +1,7 @@
 """The declaration of a control verb's arguments and result.
 
 Each folder with verbs lists them in `FORMS` of its `verb_forms.py`, and packaging/control_reference.py makes
-docs/dev/control.md from those. The handlers check their arguments themselves.
+docs/user/control.md from those. The handlers check their arguments themselves.
 """
 
 from __future__ import annotations

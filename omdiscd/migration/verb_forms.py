@@ -134,7 +134,7 @@ FORMS = {
         {"fd": VerbArgument(int, "the caller's descriptor of a socket at which the file waits", is_required=True)},
     ),
     "checkpoint.note": VerbForm(
-        "Lists the caller as the [saver](checkpoints.md#across-a-reboot) of a job. For `mosrun` only.",
+        "Lists the caller as the saver of a [job with checkpoints](checkpoints.md). For `mosrun` only.",
         NoteResult,
         {
             "path": _FILE,

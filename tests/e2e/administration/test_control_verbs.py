@@ -1,4 +1,4 @@
-"""Every control verb answers with the fields and types that docs/dev/control.md gives."""
+"""Every control verb answers with the fields and types that docs/user/control.md gives."""
 
 import json
 import sys
