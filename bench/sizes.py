@@ -108,7 +108,7 @@ def batch(cluster: Cluster, runs: int) -> Figures:
     rig.shell(home, f'cd {directory}; for n in $(seq 0 {runs}); do echo "int f$n;" > $n.c; done; sleep 2')
     for first in range(0, runs, _SAMPLED_RUNS):
         order = ["run", [["/usr/bin/gcc", "-c", f"{number}.c"] for number in range(first, first + _SAMPLED_RUNS)]]
-        rig.shell(home, f"cd {directory}; {sys.executable} {_HERE}/start_cost_job.py", json.dumps(order).encode())
+        rig.shell(home, f"cd {directory}; {sys.executable} {_HERE}/start_cost_job.py 2", json.dumps(order).encode())
         held.append([sum(column) for column in zip(*_helpers_hold(cluster), strict=True)])
     if not any(helper.name == "placer" for helper in helpers_of(home).values()):
         raise RuntimeError("no compiler was placed")

@@ -29,7 +29,6 @@ from bench.own_work import ended_programs, start_accounting
 from bench.projects import LUA_FILES, LUA_FLAGS, install_lua
 from bench.spread_jobs import one_core_each
 from omdiscd.placement.programs_file import save_programs
-from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 from omlab.process import PIPE, NodeProcess
@@ -40,7 +39,7 @@ _KNOWN, _UNKNOWN = "/tmp/known", "/tmp/unknown"
 _PROGRAM, _ERRORS = "/tmp/start_cost_job.py", "/tmp/start_cost_job.errors"
 _SOURCES = f"{ORDINARY_HOME}/lua/1"
 _ORDERING = ("omdiscd", Path(sys.executable).name)
-_SETTINGS = '[balancing]\nplace_at_exec = "all"\n'
+SETTINGS = '[balancing]\nplace_at_exec = "all"\n'
 """By default `true` and `sleep` would be moved instead."""
 _GOSSIP_S = 3.0
 _LEAST_PLACED = 0.9
@@ -48,10 +47,10 @@ _LEAST_PLACED = 0.9
 
 
 class Starts:
-    """The measurements on one cluster of two nodes.  Each returns a line of text, or raises RuntimeError."""
+    """The measurements between two nodes.  Each returns a line of text, or raises RuntimeError."""
 
-    def __init__(self, cluster: Cluster, driver: NodeProcess) -> None:
-        self._home, self._host = cluster.nodes.values()
+    def __init__(self, home: Node, host: Node, driver: NodeProcess) -> None:
+        self._home, self._host = home, host
         self._driver = driver
 
     def true(self, count: int) -> str:
@@ -60,8 +59,18 @@ class Starts:
 
     def gcc(self, count: int) -> str:
         """CPU time per gcc run."""
-        sources = sorted(self._home.path_of(_SOURCES).glob("*.c"))[:count]
-        return self._cpu([["/usr/bin/gcc", *LUA_FLAGS.split(), "-c", source.name] for source in sources])
+        return self._cpu(self.compilations()[:count])
+
+    def compilations(self) -> list[list[str]]:
+        """The commands of Lua's build."""
+        sources = sorted(self._home.path_of(_SOURCES).glob("*.c"))
+        return [["/usr/bin/gcc", *LUA_FLAGS.split(), "-c", source.name] for source in sources]
+
+    def elapsed_s(self, commands: list[list[str]]) -> float:
+        """The time that these take on the host, one after another."""
+        began_s = time.monotonic()
+        self._order("run", commands)
+        return time.monotonic() - began_s
 
     def _cpu(self, commands: list[list[str]]) -> str:
         """CPU time per job, in total and by process."""
@@ -154,14 +163,18 @@ def prepared(*, different_usr: bool) -> Iterator[Starts]:
             shutil.copy("/usr/bin/true", home.path_of(copy))
         state = home.path_of("/var/lib/openmosix")
         save_programs(state, [Executable(_KNOWN)])
-        shutil.copy(start_cost_job.__file__, home.path_of(_PROGRAM))
-        streams = {"stdin": PIPE, "stdout": PIPE, "stderr": _ERRORS, "directory": _SOURCES}
-        with (
-            rig.daemons(cluster, _SETTINGS),
-            home.popen([sys.executable, _PROGRAM], user=ORDINARY_USER, **streams) as job,
-        ):
-            home.wait_for(lambda: "om-catcher" in _commands(home), "the catcher")
-            yield Starts(cluster, job)
+        with rig.daemons(cluster, SETTINGS), starts_on(home, host) as starts:
+            yield starts
+
+
+@contextlib.contextmanager
+def starts_on(home: Node, host: Node) -> Iterator[Starts]:
+    """`home` must have Lua's sources, and a daemon with SETTINGS."""
+    shutil.copy(start_cost_job.__file__, home.path_of(_PROGRAM))
+    streams = {"stdin": PIPE, "stdout": PIPE, "stderr": _ERRORS, "directory": _SOURCES}
+    with home.popen([sys.executable, _PROGRAM, str(host.number)], user=ORDINARY_USER, **streams) as job:
+        home.wait_for(lambda: "om-catcher" in _commands(home), "the catcher")
+        yield Starts(home, host, job)
 
 
 def main() -> int:

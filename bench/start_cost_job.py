@@ -1,6 +1,8 @@
 """Starts the programs of `bench/start_cost.py`.  It runs in node 1, reads one order a line, and answers with a number.
 
-["run", [ARGV...]]       start each on node 2 and wait for it; the answer is the CPU time used before the execs
+Its argument is the number of the host.
+
+["run", [ARGV...]]       start each on the host and wait for it; the answer is the CPU time used before the execs
 ["hold", [ARGV...]]      the same without waiting for them
 ["time", [PATH, PATH]]   how many seconds longer the first program takes than the second, as a median
 """
@@ -15,15 +17,14 @@ import time
 
 from omprotocol.control import request
 
-HOST = 2
 _TIMED_EXECS = 500
 
 
 def place(argv: list[str]) -> tuple[int, float]:
-    """Start a program on HOST as `mosrun` does.  Returns its PID, and the CPU time that it took to ask for that."""
+    """Start a program on the host as `mosrun` does.  Returns its PID, and the CPU time that it took to ask for that."""
     reader, writer = os.pipe()
     if (pid := os.fork()) == 0:
-        request("process.place", {"to": HOST, "program": os.path.realpath(argv[0])})
+        request("process.place", {"to": int(sys.argv[1]), "program": os.path.realpath(argv[0])})
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.write(writer, str(time.process_time()).encode())
         os.execv(argv[0], argv)

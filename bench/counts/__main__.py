@@ -49,7 +49,7 @@ class Counts:
     def run(self, directory: str, commands: list[list[str]]) -> int:
         """Run the commands in a directory of the user, and return how many were placed.  Raises if one fails."""
         ended = len(ended_programs(self._host))
-        command = f"cd {directory}; {sys.executable} {_DRIVER}"
+        command = f"cd {directory}; {sys.executable} {_DRIVER} 2"
         rig.shell(self._home, command, json.dumps(["run", commands]).encode() + b"\n")
         return ended_programs(self._host)[ended:].count(Path(commands[0][0]).name)
 
