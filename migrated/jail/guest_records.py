@@ -144,7 +144,7 @@ def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) 
         came_from=spec.pages_from,
         hints=spec.hints,
         home_id=spec.home_id,
-        user=dict(spec.users).get(spec.uid, ""),
+        user=spec.user,
     )
     replace_file(directory / "guest.json", msgspec.json.encode(entry), 0o600, sync=False)
 
@@ -184,3 +184,8 @@ class GuestSpec(msgspec.Struct):
     """See linux/private_uid.py.  0 if the guest keeps its uid."""
     may_merge_pages: bool = False
     """This node's setting `merge_pages`."""
+
+    @property
+    def user(self) -> str:
+        """The name that `uid` has at home, if it has one."""
+        return dict(self.users).get(self.uid, "")

@@ -40,7 +40,7 @@ def main() -> int:
         standing.home,
         standing.home_id,
         has_private_uid=bool(spec.private_uid),
-        account=dict(spec.users)[spec.uid],
+        account=spec.user,
     )
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
@@ -63,7 +63,7 @@ async def _serve(
 
 def _declared_account(spec: GuestSpec) -> str:
     """The account of this node whose uid the jobs have; "" if they have a private uid, or root's."""
-    return dict(spec.users)[spec.uid] if spec.uid and not spec.private_uid else ""
+    return spec.user if spec.uid and not spec.private_uid else ""
 
 
 def _guest_spec(standing: StandingSpec) -> GuestSpec:
