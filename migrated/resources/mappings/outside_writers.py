@@ -19,13 +19,15 @@ from migrated.probe.file_users import FileKey, descends_from, is_data_file, mapp
 
 def data_files(pids: Iterable[int], skipped: Collection[FileKey] = ()) -> dict[FileKey, str]:
     """The files that these processes have open for reading, other than libraries and installed ones, with names."""
-    found = {}
+    found, procfs = {}, os.stat("/proc").st_dev  # its files cannot be mapped
     for file, link in (item for pid in pids for item in open_files(pid).items()):
         with contextlib.suppress(OSError):  # closed meanwhile
             name = os.fsencode(os.readlink(link)).decode(errors="replace")
             if name.startswith(SSSD_CACHES):  # its clients only map it, which fails on a host
                 continue
-            if file not in skipped and is_data_file(name, stat_cached(link)) and os.lstat(link).st_mode & stat.S_IRUSR:
+            if file in skipped or (status := stat_cached(link)).st_dev == procfs:
+                continue
+            if is_data_file(name, status) and os.lstat(link).st_mode & stat.S_IRUSR:
                 found[file] = name
     return found
 
