@@ -37,6 +37,7 @@ from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.mount_point import mounted_here, recorded_mount_point, recorded_settings, until_mounted
+from migrated.mfs.path_lookups import PathLookups
 from migrated.probe.maps import read_status
 from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
@@ -164,6 +165,7 @@ class StandingShim:
             self._temporaries,
             self._account,
         )
+        lookups = PathLookups(os.path.lexists)
 
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
@@ -172,7 +174,7 @@ class StandingShim:
                 else:
                     self._start(StandingJob(site, message, self._links.open(message.job)))
             elif isinstance(message, NewDirectoryName):
-                _look_up(b"/proc/%d/root%s" % (jail.init_pid, message.path))
+                _look_up(lookups, b"/proc/%d/root%s" % (jail.init_pid, message.path))
             elif isinstance(message, LeaseGranted):
                 keeper.granted(message.number)
             else:
@@ -264,8 +266,7 @@ class StandingShim:
             self._temporaries.close()
 
 
-def _look_up(path: bytes) -> None:
+def _look_up(lookups: PathLookups, path: bytes) -> None:
     """Give a directory its new name in the kernel's cache.  A concurrent lookup of the old name can undo that once."""
-    loop = asyncio.get_running_loop()
-    for delay_s in (0.0, _LOOK_AGAIN_S):
-        loop.call_later(delay_s, loop.run_in_executor, None, os.path.lexists, path)
+    lookups.add(path)
+    asyncio.get_running_loop().call_later(_LOOK_AGAIN_S, lookups.add, path)

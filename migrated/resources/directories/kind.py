@@ -11,6 +11,7 @@ import os
 import socket
 from collections.abc import Iterator
 
+from migrated.mfs.path_lookups import PathLookups
 from migrated.mfs.server.directory_notices import PATH_BYTES
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
@@ -77,13 +78,11 @@ class GuestDirectories(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._lookups: set[asyncio.Task[bool]] = set()
+        self._lookups = PathLookups(os.path.exists)
 
     def handle(self, message: Message) -> None:
         assert isinstance(message, DirectoryRenamed)
-        path = b"/proc/%d/root%s" % (self.guest.jail.init_pid, message.path)
-        self._lookups.add(task := asyncio.create_task(asyncio.to_thread(os.path.exists, path), name="renamed"))
-        task.add_done_callback(self._lookups.discard)
+        self._lookups.add(b"/proc/%d/root%s" % (self.guest.jail.init_pid, message.path))
 
 
 DIRECTORIES = Resource("directories", home=HomeDirectories, guest=GuestDirectories)

@@ -86,7 +86,7 @@ class RemovedNodes:
                     paths.append(path)
                 else:
                     messages += invalidate_name(*slot_of(node), expire_only=False)
-        return bytes(messages), paths
+        return bytes(messages), list(dict.fromkeys(paths))
 
     def _path_of(self, node: Inode) -> bytes | None:
         """Its path on the host. Empty if its directory has been removed, and None if the host has forgotten that."""
