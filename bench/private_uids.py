@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import os
+import signal
 import statistics
 import time
 from collections.abc import Callable
@@ -28,6 +30,7 @@ from omprotocol.paths import Paths
 _SETTINGS = f"{start_cost.SETTINGS}[accounts]\nsame_people = true\n"
 _WITHOUT_NAMESPACES = "echo 0 >/tmp/zero; mount --bind /tmp/zero /proc/sys/user/max_user_namespaces"
 _STARTS = 20
+_CLEANUP_S = 0.1
 
 
 def move_ms(home: Node, host: Node) -> float:
@@ -35,7 +38,11 @@ def move_ms(home: Node, host: Node) -> float:
     with move_cost.started(home, move_cost.jobs()["awk"], move_cost.FIRST_PID, is_plain=False) as job:
         order, began_s = {"pid": innermost_id(job), "to": host.number}, time.monotonic()
         request("migrate", order, timeout_s=rig.TIMEOUT_S, paths=Paths(run_dir=home.path_of("/run/openmosix")))
-        return 1e3 * (time.monotonic() - began_s)
+        took_s = time.monotonic() - began_s
+        os.kill(job, signal.SIGTERM)
+        host.wait_for(lambda: not any(move_cost.unified_group(host).rglob("openmosix-guest-*")), "the job's end")
+        time.sleep(_CLEANUP_S)
+        return 1e3 * took_s
 
 
 def memory_mb(home: Node, host: Node) -> float:
