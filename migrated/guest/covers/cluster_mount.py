@@ -12,7 +12,6 @@ import socket
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -22,10 +21,8 @@ from migrated.jail.cluster_mounts import ANSWER, CHANGE, JailUser, clients_socke
 from migrated.jail.guest_records import GuestSpec
 from migrated.mfs.mount_point import mount_cluster_files
 from migrated.mfs.protocol.mount import open_device, show_inner_root
-from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-_MOUNT_S: Final = scaled(10.0)
 
 
 class ClusterMount:
@@ -39,20 +36,19 @@ class ClusterMount:
         """Whether the client has ended since it began to serve the mount."""
 
     async def cover(self, spec: GuestSpec, init_pid: int, at_home: str, *, is_served: bool) -> None:
-        """Mount at home's mount point, if it has one.  `is_served`: this node has /mfs there too.  Raises OSError."""
+        """Mount at home's mount point, if it has one.  `is_served`: this node has /mfs there too.  Raises OSError.
+
+        Waits for home's file server and for this node's client, so the caller sets a deadline.
+        """
         if is_served and (client := _connect(Path(spec.run_dir))) is not None:
             self._client = client
             asyncio.get_running_loop().add_reader(client, self._take, client)
             user = JailUser(spec.home, spec.uid, dict(spec.users).get(spec.uid, ""), spec.private_uid)
             try:
-                # The mount waits for home's file server, as the rest of the jail does, and has no deadline of its own.
                 await in_jail(init_pid, partial(_mount, at_home, client, user, io.FileIO(open_device(), "r+")))
             except (FileNotFoundError, NotADirectoryError):  # then the guest has no /mfs at home either
                 return
-            try:
-                await asyncio.wait_for(in_jail(init_pid, partial(show_inner_root, at_home)), _MOUNT_S)
-            except TimeoutError:
-                raise TimeoutError(f"the client of /mfs on node {spec.node} does not answer") from None
+            await in_jail(init_pid, partial(show_inner_root, at_home))
         elif at_home:
             await self._recalling.cover(init_pid, Path(at_home))
 

@@ -39,6 +39,7 @@ from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.mount_point import mounted_here, recorded_mount_point, recorded_settings, until_mounted
 from migrated.mfs.path_lookups import PathLookups
 from migrated.probe.maps import read_status
+from migrated.probe.progress import unless_stalled
 from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
 from migrated.wire.job_link import JobLinks
@@ -133,7 +134,8 @@ class StandingShim:
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             await self._kernel.cover(jail.init_pid, has_proc=False)
             jail.proc_covers = proc_covers()
-            await self._mfs.cover(self._spec, jail.init_pid, order.mfs_at_home, is_served=spec.mfs is not None)
+            async with unless_stalled():
+                await self._mfs.cover(self._spec, jail.init_pid, order.mfs_at_home, is_served=spec.mfs is not None)
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
             kinds = await asyncio.to_thread(lambda: [(resource, resource.placed(site)) for resource in RESOURCES])
             self._kinds = [sides for kind, sides in kinds if not (spec.for_compilers and kind in NOT_FOR_COMPILERS)]
