@@ -172,10 +172,9 @@ def read_mount_ids(task: TaskPath) -> set[int]:
     return {int(line.partition(" ")[0]) for line in _lines(read_proc(task, "mountinfo"))}
 
 
-def open_own_mountinfo(proc_fd: int | None = None) -> BinaryIO:
-    """The caller's mountinfo, to poll or to read.  `proc_fd`: its directory in /proc, if /proc is out of reach."""
-    path = "/proc/self/mountinfo" if proc_fd is None else "mountinfo"
-    return open(os.open(path, os.O_RDONLY | os.O_CLOEXEC, dir_fd=proc_fd), "rb")
+def open_own_mountinfo(directory: str = "/proc/self", dir_fd: int | None = None) -> BinaryIO:
+    """The caller's mountinfo, to poll or to read.  The arguments lead to its directory, if /proc is out of reach."""
+    return open(os.open(f"{directory}/mountinfo", os.O_RDONLY | os.O_CLOEXEC, dir_fd=dir_fd), "rb")
 
 
 def parse_mounts(mountinfo: bytes, kind_prefix: str = "") -> list[Mount]:

@@ -167,7 +167,7 @@ def _unmount_or_cover(point: str) -> None:
 
 def _mounts(proc_fd: int) -> list[tuple[str, str]]:
     """(mount point, type) of every mount reachable from our root, in order of mounting."""
-    with open_own_mountinfo(proc_fd) as file:
+    with open_own_mountinfo(".", proc_fd) as file:
         return [(mount.point, mount.kind) for mount in parse_mounts(file.read())]
 
 

@@ -15,11 +15,7 @@ class MountChanges:
     """`fd` is readable while the descriptor `inotify` is, or a change has not been taken.  Raises OSError."""
 
     def __init__(self, inotify: int) -> None:
-        proc_fd = os.open("..", os.O_PATH | os.O_CLOEXEC)
-        try:
-            self._mountinfo = open_own_mountinfo(proc_fd)
-        finally:
-            os.close(proc_fd)
+        self._mountinfo = open_own_mountinfo("..")
         self._events = select.epoll()
         self._events.register(self._mountinfo, select.EPOLLIN | select.EPOLLET)  # it is always readable
         self._events.register(inotify, select.EPOLLIN)

@@ -25,11 +25,7 @@ class ReportedNames:
 
     def __init__(self, files: FileWatches, watch_directory: Callable[[Inode], bool]) -> None:
         self._files, self._watch_directory = files, watch_directory
-        proc_fd = os.open("..", os.O_PATH | os.O_CLOEXEC)
-        try:
-            self._mounts = open_own_mountinfo(proc_fd)
-        finally:
-            os.close(proc_fd)
+        self._mounts = open_own_mountinfo("..")
         self._poller = select.poll()
         self._poller.register(self._mounts, select.POLLPRI)
 
