@@ -3,8 +3,6 @@
 A node with limits announces itself as a machine of that size, so that nodes of any release respect them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The node's load entry is refreshed every tick and gossiped every period. A node 
 also tells a few others immediately.
 """
 
-from __future__ import annotations
-
 import math
 
 from balancer import utilisability

@@ -4,8 +4,6 @@ The rules are openMosix's: the process has no `cantmove` reason and is not locke
 `stay` nothing does. Processes that the balancer must ignore are marked in their sample (`exempt`).
 """
 
-from __future__ import annotations
-
 import math
 
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts

@@ -4,8 +4,6 @@ The announcer, the departures and the placement of new programs depend on this p
 the class that creates them.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from balancer.allowance import Room

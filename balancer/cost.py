@@ -5,8 +5,6 @@ for l processes on c CPUs of speed s, and ten times that when memory is short (t
 authors' exponential memory term serves only to break ties, so that memory fills evenly.
 """
 
-from __future__ import annotations
-
 from balancer.memory import slowdown
 
 TIE_BREAK = 0.01

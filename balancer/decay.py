@@ -5,8 +5,6 @@ chose (own), or 1 (none, cpujob, iojob). CPU time is a kernel counter, so it dec
 subtracted from it.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 SLOW_PER_MILLE = 975

@@ -4,8 +4,6 @@ Every automatic migration is decided here, on a real node, in the simulator and 
 seed give the same choice.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.drain import drain

@@ -4,8 +4,6 @@ Only one lease request is open at a time, so that the next decision knows its an
 that a burst of processes is spread within seconds.
 """
 
-from __future__ import annotations
-
 from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, ReleaseLease, StartMove
 from balancer.facts import MoveTo, ProcessFacts

@@ -3,8 +3,6 @@
 Load thresholds and minimum residence times do not apply; the target's memory still has to suffice.
 """
 
-from __future__ import annotations
-
 from balancer.candidates import pair_reason, peer_reason
 from balancer.cost import share
 from balancer.draw import Draw

@@ -4,12 +4,7 @@ Each decision has its own 64-bit seed, which is recorded so that the decision ca
 suitable for cryptography.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _MASK = (1 << 64) - 1
 # Constants of SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", OOPSLA 2014).
@@ -41,7 +36,7 @@ class Draw:
         """Uniform in 0..n-1; n >= 1. The bias is under n / 2**53."""
         return int(self.random() * n)
 
-    def sample(self, items: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, items: Sequence[T], count: int) -> list[T]:
         """Up to `count` distinct items in random order."""
         pool = list(items)
         size = len(pool)

@@ -1,7 +1,5 @@
 """The events that `BalancerCore` consumes and the commands it returns. The caller carries out the commands."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -4,8 +4,6 @@ The decision is replayed from its recorded inputs with tracing on, and the trace
 makes no decisions itself.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.candidates import pair_reason, peer_reason, process_reason

@@ -4,8 +4,6 @@ All are plain values that can be dumped as JSON and replayed. Loads are in proce
 to the standard processor. Times are ages in seconds, never clock readings.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.decay import SLOW

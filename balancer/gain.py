@@ -4,8 +4,6 @@ Without earlier runs of its program, the expected remaining CPU time of a proces
 (Harchol-Balter and Downey: Pr[life > a | life > b] = b / a).
 """
 
-from __future__ import annotations
-
 from balancer.cost import node_cost
 from balancer.decay import CPUJOB, IOJOB
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts, speed_at

@@ -6,8 +6,6 @@ others, so that no node is forgotten; with push-pull the receiver replies with i
 Entries with impossible values are kept separately and never forwarded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from operator import itemgetter
 

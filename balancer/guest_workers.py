@@ -7,8 +7,6 @@ Home refuses under `stay` or `lstay`, and for a process that is locked or that i
 a refusal or a failure the host waits 30 s, and twice as long each further time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

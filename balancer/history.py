@@ -10,8 +10,6 @@ restarts. A process may move at its first sample if an earlier run had the same 
 group are alike, or if no run has ended within LONG_S.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple

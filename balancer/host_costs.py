@@ -1,7 +1,5 @@
 """What a move costs, for each host and for hosts that have had none yet."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from balancer.links import LAN, LinkBook, LinkSpeed

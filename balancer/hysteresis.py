@@ -1,7 +1,5 @@
 """Hysteresis after a move: the minimum residence time, and the delay before a process may return to a node."""
 
-from __future__ import annotations
-
 from balancer.facts import Limits, ProcessFacts
 
 

@@ -4,8 +4,6 @@ A node whose gossiped load is stale and low would attract processes from all nod
 lease first, and the target counts granted leases as load. Unused leases expire, and their number is bounded.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.memory import RESERVE

@@ -4,8 +4,6 @@ A probe easily comes out too slow, as when the link or one of its ends is busy. 
 counts, and a probe that is worse than a LAN is repeated.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ visible processes, so it is correct in containers and under CPU quotas. `mean` r
 uses it for the node's own decisions. `upper` rises at once and falls slowly; openMosix exports it to other nodes.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.speed import STANDARD_SPEED

@@ -11,8 +11,6 @@ Malformed fields are all unknown, but the load still counts. Fields that do not 
 never those of the sender. A full vector gives up as many as six of its entries for the extension.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from typing import Annotated
@@ -60,7 +58,7 @@ def decode_fields(data: bytes) -> LoadFields:
     """The fields that this release knows; all unknown if `data` is malformed."""
     try:
         return msgspec.msgpack.decode(data, type=LoadFields)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return UNKNOWN
 
 

@@ -3,8 +3,6 @@
 When more than the fraction `USABLE` is in use, every process is slowed by the factor `THRASH` (from Amir et al.).
 """
 
-from __future__ import annotations
-
 MB = 1 << 20
 """The unit in which memory is shown, as in mosmon and mtop."""
 USABLE = 0.95

@@ -3,8 +3,6 @@
 Gossip, leases, offers and returning jobs all draw on it, so that no two of them count on the same free memory.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable
 from typing import Final

@@ -11,8 +11,6 @@ A move counts as the CPU time of its home shim, or as the CPU time that the proc
 is more.
 """
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -6,8 +6,6 @@ it events and carry out its commands, and answers come back as events. Given the
 it gives the same commands.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The state of one outgoing move or one placement while its target nodes are asked for leases."""
 
-from __future__ import annotations
-
 from balancer.facts import MoveTo, ProcessFacts
 
 

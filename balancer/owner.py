@@ -1,7 +1,5 @@
 """Detects whether the owner of a lent workstation is using it. Pure."""
 
-from __future__ import annotations
-
 NOTICE_S = 2.0
 """How long load must last to count as the owner's activity; a single short command does not."""
 

@@ -5,8 +5,6 @@ If no job can leave, one always runs, since only its end can free memory.  That 
 they get turns when nothing has changed for a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 It also holds what this node has measured of each: its link, and the cost of a move to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

@@ -5,8 +5,6 @@ gossiped gets the program. Nodes within a small margin count as equal and are as
 not all go to the same node.
 """
 
-from __future__ import annotations
-
 from balancer.candidates import peer_reason
 from balancer.cost import share
 from balancer.draw import Draw

@@ -1,7 +1,5 @@
 """Placement in progress: requests leases from the nodes the policy chose, in turn or all at once to compare."""
 
-from __future__ import annotations
-
 from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, Place, PlaceWanted, ReleaseLease
 from balancer.leases import LeaseAsk

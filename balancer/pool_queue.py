@@ -1,7 +1,5 @@
 """Estimates for how long the tasks in a pool's queue will last, from the rate at which the workers have taken them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

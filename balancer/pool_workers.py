@@ -5,8 +5,6 @@ while its messages cross the network.  Its siblings then wait, and home's proces
 the whole pool several times slower in this way, so a worker is judged after every few tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Per-process state kept between samples: CPU demand, CPU time used and migration history."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from balancer.decay import SLOW, DecayRates, Statistics, rate_of

@@ -4,8 +4,6 @@ The home node knows how much CPU its processes get elsewhere. A host that report
 distrusted. The load of our processes on a host is also a lower bound for that host's load.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from balancer.core_state import CoreState

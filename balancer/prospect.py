@@ -8,8 +8,6 @@ once the process has run for as long as a small process must. Otherwise a worker
 would stay for much of its job.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from balancer.facts import PeerFacts, ProcessFacts, View, is_idle

@@ -1,7 +1,5 @@
 """Why the balancer leaves a process where it is, and what its user can do about that."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

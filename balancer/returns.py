@@ -9,8 +9,6 @@ its libraries from home then, which says nothing about the rest of its run. The 
 what they cost their siblings; see `balancer.pool_workers`.
 """
 
-from __future__ import annotations
-
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, BringHome, Command
 from balancer.facts import ProcessFacts

@@ -1,7 +1,5 @@
 """A ring buffer of recent decisions with their inputs, which can be dumped for a bug report and replayed."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Literal
 

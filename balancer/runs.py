@@ -1,7 +1,5 @@
 """Connects the processes on this node with the history of their programs: records their runs and forecasts the rest."""
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.core_state import CoreState

@@ -4,8 +4,6 @@ Compression and page offers can make that a small part, and the workers of one p
 on a host is a case of its own, because only the others find their parent's data there.
 """
 
-from __future__ import annotations
-
 
 class SentShare:
     """Remembers the moves of one program: the last that has had one."""

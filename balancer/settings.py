@@ -1,7 +1,5 @@
 """What the administrator can set about balancing on one node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.allowance import UNLIMITED, Allowance

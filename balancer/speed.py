@@ -5,8 +5,6 @@ This package computes with relative speeds (1.0 = standard) and uses openMosix's
 caller times the calibration loop; this module never reads a clock.
 """
 
-from __future__ import annotations
-
 STANDARD_SPEED = 15000
 MAX_SPEED = 65535  # openMosix: "Computer Too Fast! Time to Update Standard-Speed."
 MIN_SPEED = 1

@@ -4,8 +4,6 @@ A new imbalance is likely to vanish soon; an old one is likely to last. For each
 since when the load has been at or above it.
 """
 
-from __future__ import annotations
-
 MAX_LEVELS = 256
 SLACK = 0.25  # a load this much below a level still counts as at the level
 ABOUT = 8  # a load lower by 1/ABOUT counts as the same, because measurements fluctuate

@@ -1,7 +1,5 @@
 """Adds up the facts of a subtree's members, so that a decision can treat the subtree like one process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

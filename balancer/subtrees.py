@@ -11,8 +11,6 @@ Any other process with children is a launcher.  It stays, and its children leave
 of a subtree comes home before it starts another process, since that process has not been weighed.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping

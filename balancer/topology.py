@@ -5,8 +5,6 @@ speed is that of a fast core whose other thread is idle.  For example, eight pro
 each do the work of five cores, so each runs at a *pace* of 0.625.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Annotated, Final
 

@@ -4,8 +4,6 @@ When given a `Trace`, the deciding code records a term for every filter and figu
 trace.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -4,8 +4,6 @@ A node is distrusted when its load entry is impossible, when it flaps, or when p
 than its entry implies. Distrust expires, and lasts longer with each repetition. The table is bounded.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 BASE_S = 30.0

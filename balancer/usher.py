@@ -6,8 +6,6 @@ possible. If no node has room, the process with the largest product of CPU time 
 avoid thrashing.
 """
 
-from __future__ import annotations
-
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.facts import Choice, Hold, MoveTo, ProcessFacts, View
 from balancer.memory import MB, shortage_bytes

@@ -4,8 +4,6 @@ openMosix shows 100 per CPU, less while the node waits for swapped pages, and di
 appears more loaded. Here it is derived from PSI: the share of time in which processes stalled on memory.
 """
 
-from __future__ import annotations
-
 KEEP = 3 / 4  # openMosix: E = (3 E + new) / 4, once a second
 FLOOR = 0.05  # so a thrashing node appears at most 20 times as loaded
 

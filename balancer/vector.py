@@ -8,8 +8,6 @@ The format and all 16 flags are fixed, so that gossip works during an upgrade.
 A new field goes into `balancer.load_fields`.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterable

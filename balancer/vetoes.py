@@ -4,8 +4,6 @@ The daemon and the simulator put the facts into `ProcessSample.circumstances`, a
 daemon need not survey a subtree that stays anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ encoded one, of the daemon's own sweep over /proc with that many processes, and 
 at one tick and one exchange a second.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

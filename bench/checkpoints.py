@@ -10,8 +10,6 @@ that save and the restart from it.  The rounds are interleaved, and the table sh
 cores, and twice the job's size on the disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

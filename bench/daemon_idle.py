@@ -6,8 +6,6 @@ Each daemon has its own loopback address and discovers the others through seeds.
 multicast discovery sends less.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -5,8 +5,6 @@
 Reports per node the CPU time of the daemon and its helpers, the bytes sent and the private memory. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

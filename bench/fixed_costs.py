@@ -8,8 +8,6 @@ pool with tasks of 10 MB runs at home.  With --against, the rounds alternate wit
 The figures are medians.  Needs root and cgroup version 2.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

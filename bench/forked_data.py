@@ -7,8 +7,6 @@ proportional set size of a node's processes, the shims included.  Needs root, an
 If KSM runs on this machine, the move counts until the pages are merged, and gets a row of its own.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -8,8 +8,6 @@ The CPU time is that of both nodes.  A round trip takes one of the packets that 
 machine changes both less than the elapsed time.  Needs root, two idle cores, sshfs and openssh-server.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -12,8 +12,6 @@ node has sent, and *peak* the most memory that either node has used for the move
 multiples of the process's memory. The methods alternate, and the figures are medians. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -14,8 +14,6 @@ without the job's own.  The methods alternate, and the figures are medians.  Nee
 perf, which raises the times.  The rows of the job, its shells and omlab-init are no part of the move.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os
@@ -109,7 +107,7 @@ def anonymous_mb(pid: int) -> float:
     """The memory that a move of the process copies; 0 if it has ended."""
     try:
         return int(status_fields(pid)["RssAnon"].split()[0]) * 1024 / 1e6
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return 0.0
 
 

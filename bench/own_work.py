@@ -4,8 +4,6 @@ The kernel's process accounting, acct(2), records every process that ends in a n
 figure is taken in the same way for openMosix and for other tools, and leaves out the processes of both.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import sys

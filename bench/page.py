@@ -1,7 +1,5 @@
 """Writes a benchmark's table into a page of the manual, by default the one that has its mark."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable, Sequence
 from pathlib import Path

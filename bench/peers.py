@@ -3,8 +3,6 @@
 Their servers run in a virtual cluster, with node 1 as the client, and end with the cluster at the latest.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

@@ -7,8 +7,6 @@ in its own clock readings as a standstill.  The rounds are interleaved, and the 
 idle cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

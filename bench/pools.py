@@ -11,8 +11,6 @@ each node.  Home has one core, and the hosts share another.  Every run has new d
 program.  Needs root and two idle cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

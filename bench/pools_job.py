@@ -7,8 +7,6 @@ ADDRESS is the node's own.  For each line "COUNT SECONDS BYTES spin|sleep" of it
 prints the PID and the core of each as JSON.  The payload goes to the worker and comes back.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import ctypes
 import importlib

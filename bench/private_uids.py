@@ -7,8 +7,6 @@ A move is that of awk in a loop, a placed start that of `true`, and a build the 
 Memory is the peak increase on the host for a move.  The figures are medians.  Needs root, gcc and an idle machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The source trees that the benchmarks build.  Each `install_` function puts one into a node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from bench.rig import shell

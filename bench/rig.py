@@ -1,7 +1,5 @@
 """What the benchmarks of whole commands share: running them in a virtual cluster, with and without the daemons."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

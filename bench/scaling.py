@@ -9,8 +9,6 @@ round shuffles anew.  Neither has compiled anything before its first build; then
 compared.  Needs root, an idle machine, and Debian's packages that it names when they are missing.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

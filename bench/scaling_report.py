@@ -1,7 +1,5 @@
 """The results of `bench/scaling.py`: as JSON that can be read again, as a table and as a plot."""
 
-from __future__ import annotations
-
 import statistics
 from collections import defaultdict
 from collections.abc import Iterable

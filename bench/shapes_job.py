@@ -6,8 +6,6 @@ Four jobs, or four workers of a pool, do STEPS steps in all, and the number of s
 takes a fixed CPU time, so the machine's drift hardly affects the result.
 """
 
-from __future__ import annotations
-
 import hashlib
 import mmap
 import multiprocessing

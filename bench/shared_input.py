@@ -7,8 +7,6 @@ moved one after another instead, and the figures are those of a move after the f
 default settings and `cache_mib = 0`.  The figures are medians.  Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics

@@ -6,8 +6,6 @@
 has a new cluster, whose balancer does not know the program in the first batch.  Needs root, gcc and two idle cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics

@@ -6,8 +6,6 @@ Measures the CPU time of moves by the threads, descriptors, mappings and childre
 many processes; and the helpers in a long batch of compilers.  Takes up to twenty minutes.  Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -97,7 +95,7 @@ def _helpers_hold(cluster: Cluster) -> Iterator[tuple[int, float]]:
             try:
                 status, fds = node.path_of(f"/proc/{pid}/status").read_text(), node.path_of(f"/proc/{pid}/fd")
                 yield len(os.listdir(fds)), int((status.partition("RssAnon:")[2] or "0").split()[0]) / 1024
-            except (FileNotFoundError, ProcessLookupError):  # it has ended
+            except FileNotFoundError, ProcessLookupError:  # it has ended
                 continue
 
 

@@ -4,8 +4,6 @@ Prints the daemon's CPU seconds as a JSON list: in each second while all is idle
 its loop has used between two answers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

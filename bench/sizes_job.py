@@ -4,8 +4,6 @@ It prints "ready".  The first line of its input has it make COUNT things of the 
 each further line it checks all of them, and prints "ok".
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -7,8 +7,6 @@ kind of work runs on two new clusters at the same time, one with that node and o
 CPU quotas.  Needs root and two idle cores.  A round takes about six minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics

@@ -15,8 +15,6 @@ balancing (`mosctl stay`), automatic balancing and, with --ways, round-robin `mi
 verified. --write updates the table in docs/dev/measurements.md. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

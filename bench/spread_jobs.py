@@ -3,8 +3,6 @@
 Sets the nodes' CPU quotas, tracks where the jobs run, verifies their output and computes the metrics.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import itertools

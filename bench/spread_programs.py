@@ -3,8 +3,6 @@
 Each workload is a shell command that runs six of them at a time, and prints a digest of their results.
 """
 
-from __future__ import annotations
-
 import statistics
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ the jobs.  Memory is the increase in each node's cgroup while placed `sleep`s ru
 to be worth placing, relative to a copy that is unknown.  Needs root and gcc; takes about a minute.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json
@@ -79,7 +77,7 @@ class Starts:
         ended = ended_programs(self._host).count(name)
         meter, before = NodeMeter(self._home), [_cpu_ms_by_process(node) for node in (self._home, self._host)]
         asking_ms = 1e3 * self._order("run", commands)
-        at_home, at_host = map(_grown, before, map(_cpu_ms_by_process, (self._home, self._host)))
+        at_home, at_host = map(_grown, before, map(_cpu_ms_by_process, (self._home, self._host)), strict=True)
         at_home["deputies"] = meter.finish()[0] - asking_ms - sum(at_home.values())
         placed = ended_programs(self._host).count(name) - ended
         if placed < _LEAST_PLACED * count or "move.done" in self._home.log():

@@ -7,8 +7,6 @@ Its argument is the number of the host.
 ["time", [PATH, PATH]]   how many seconds longer the first program takes than the second, as a median
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

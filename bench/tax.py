@@ -7,8 +7,6 @@ result is checked, and the table shows medians.  The CPU time is that of all pro
 the machine changes it less than the elapsed time.  Needs root and two idle cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -7,8 +7,6 @@ for 0.5 to 1.5 times --seconds, and yields its processor to any other process.  
 real.  Times are not: a job lasts as long on a crowded node, and all helpers share this machine.  Needs root and gcc.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

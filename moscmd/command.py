@@ -4,8 +4,6 @@ Provides --help with examples first, --version, --json, one-line errors instead 
 handling of a closed output pipe. Needs no third-party library, so that commands start quickly.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json
@@ -13,6 +11,7 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NoReturn
+lazy import difflib
 
 from omprotocol.at_home import come_home
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
@@ -41,12 +40,12 @@ class CommandParser(argparse.ArgumentParser):
         general.add_argument("-h", "--help", action="help", help="show this help and exit")
         general.add_argument("--version", action="version", version=f"{prog} (openMosix) {VERSION}")
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Return the help text, the examples before everything else."""
         lines = "".join(f"  {line.strip()}\n" for line in self._examples.strip().splitlines())
         summary, self.description = self.description, None
         try:
-            rest = super().format_help()
+            rest = super().format_help(formatter)
         finally:
             self.description = summary
         return f"{summary}\n\nExamples:\n{lines}\n{rest}"
@@ -66,8 +65,6 @@ class CommandParser(argparse.ArgumentParser):
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Such as "; did you mean doctor?", to append to a message.  Empty if no known word is near."""
-    import difflib  # would delay the start of every command
-
     by_stem = {name.lstrip("-"): name for name in known}
     near = difflib.get_close_matches(word.lstrip("-").lower(), by_stem, n=1, cutoff=0.7)
     return f"; did you mean {by_stem[near[0]]}?" if near else ""

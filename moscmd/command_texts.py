@@ -1,7 +1,5 @@
 """Reads the scripts and text files that a command line names, to see what the command will start."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What `mostime` says of the loss of a host: which of its command's jobs wait, and where a rollback has kept files."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

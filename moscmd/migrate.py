@@ -4,8 +4,6 @@ Arguments, messages and exit statuses follow the original openMosix command: eve
 original, it waits until the process runs at the destination, so the exit status reports the result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Sequence

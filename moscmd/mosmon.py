@@ -4,14 +4,13 @@ This module handles the terminal (keys, colours, resizing) and polls the daemon 
 the chart. curses is imported only in interactive mode.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import curses
 
 from moscmd.command import CommandParser, print_json, run
 from moscmd.mosmon_chart import ChartOptions, chart, per_screen, scrolled
@@ -19,9 +18,6 @@ from moscmd.node_argument import node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
-
-if TYPE_CHECKING:
-    import curses
 
 PERIOD_S = 1.0
 ANSWER_S = scaled(10.0)
@@ -105,8 +101,6 @@ def _mosmon(arguments: Sequence[str]) -> int:
         return 0
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise MosixError("no-terminal", "this needs a terminal; use --once for text or --once --json", EXIT_USAGE)
-    import curses
-
     os.environ.setdefault("ESCDELAY", "25")
     try:
         return curses.wrapper(lambda screen: _Screen(screen, view, table).loop())
@@ -118,7 +112,7 @@ def _size() -> tuple[int, int]:
     try:
         size = os.get_terminal_size(sys.stdout.fileno())
         return size.columns, size.lines
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 80, 24
 
 
@@ -126,9 +120,6 @@ class _Screen:
     """The interactive curses screen."""
 
     def __init__(self, screen: curses.window, view: ChartOptions, table: dict[str, Any]) -> None:
-        import curses
-
-        self._curses = curses
         self._screen = screen
         self._view = view
         self._table = table
@@ -145,7 +136,7 @@ class _Screen:
             self._screen.timeout(max(0, round((next_at - time.monotonic()) * 1000)))
             try:
                 key = self._screen.get_wch()
-            except self._curses.error:
+            except curses.error:
                 self._refresh()
                 next_at = time.monotonic() + PERIOD_S
                 self._draw()
@@ -165,7 +156,6 @@ class _Screen:
         view, rows = self._view, self._table["nodes"]
         width = self._screen.getmaxyx()[1]
         page = per_screen(rows, view, width)
-        curses = self._curses
         moves = {curses.KEY_LEFT: -1, "-": -1, curses.KEY_RIGHT: 1, "+": 1, "p": -page, "n": page}
         if key in ("q", "Q"):
             return False
@@ -202,13 +192,13 @@ class _Screen:
                 self._put(row, column, piece.text, self._attributes[piece.style])
                 column += len(piece.text)
         if self._message:
-            self._put(0, 0, self._message[: width - 1], self._curses.A_REVERSE)
+            self._put(0, 0, self._message[: width - 1], curses.A_REVERSE)
         self._screen.refresh()
 
     def _put(self, row: int, column: int, text: str, attribute: int) -> None:
         try:
             self._screen.addstr(row, column, text, attribute)
-        except self._curses.error:
+        except curses.error:
             pass  # curses fails on the bottom right cell, and if the terminal shrank since we read its size
 
     def _help(self) -> None:
@@ -219,11 +209,10 @@ class _Screen:
         self._screen.timeout(-1)
         try:
             self._screen.get_wch()
-        except self._curses.error:
+        except curses.error:
             return
 
     def _styles(self) -> dict[str, int]:
-        curses = self._curses
         plain = {"bar": curses.A_BOLD, "title": curses.A_BOLD, "dead": curses.A_REVERSE, "dim": curses.A_DIM}
         styles = {name: plain.get(name, 0) for name in COLOURS}
         if os.environ.get("NO_COLOR") or not curses.has_colors():

@@ -4,8 +4,6 @@ No I/O: node rows go in and lines come out. A line is a list of pieces, each wit
 colours.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

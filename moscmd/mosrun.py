@@ -5,8 +5,6 @@ preserves. The daemon starts the program on the chosen node, or else moves it th
 the program simply runs locally.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -30,6 +28,8 @@ from omprotocol.job_mark import INEXACT_RECOVERY_VARIABLE, JOB_VARIABLE, NO_RECO
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import portable_variables
 from omprotocol.timeouts import scaled
+lazy from moscmd.checkpoints.options import list_jobs, save_own_program, use_checkpoint
+lazy from moscmd.portable_java import wrap_java
 
 EXIT_CANNOT_EXECUTE = 126
 EXIT_NOT_FOUND = 127
@@ -135,14 +135,10 @@ def _mosrun(arguments: Sequence[str]) -> int:
         return EXIT_OWN_FAULT
     arguments = with_action_first(arguments)
     if arguments and arguments[0] in ("--restart", "--inspect", "--list"):
-        from moscmd.checkpoints.options import list_jobs, use_checkpoint  # not at the top: that delays every job
-
         return list_jobs(arguments) if arguments[0] == "--list" else use_checkpoint(arguments)
     options = parse_wishes(list(arguments))
     _restore_locale()
     if options.checkpoint is not None:
-        from moscmd.checkpoints.options import save_own_program
-
         save_own_program(
             options.program,
             options.checkpoint,
@@ -159,8 +155,6 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if options.may_be_inexact:
         os.environ[INEXACT_RECOVERY_VARIABLE] = "1"
     if options.is_portable and " avx2" in Path("/proc/cpuinfo").read_text():
-        from moscmd.portable_java import wrap_java
-
         os.environ.update(portable_variables(os.environ))
         wrap_java(options.program)
     if options.lock or options.is_wide:

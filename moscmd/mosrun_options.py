@@ -4,8 +4,6 @@ Each argument holds one option, and some letters are accepted in either case. `-
 attached or separate (`-d900`, `-d 900`). The program begins at the first argument that is not an option.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Sequence

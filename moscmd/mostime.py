@@ -4,8 +4,6 @@ It is only the command's parent, like time(1), and the subreaper of its orphans,
 The daemon keeps the tally (`omdiscd/following/`).
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ctypes

@@ -4,8 +4,6 @@ A cause costs the CPU time that its runs have used at home.  But home has to do 
 without a remedy says little.  The advice then depends on how busy the nodes were.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from moscmd.mosctl.nproc import UsableProcessors

@@ -4,8 +4,6 @@ The totals at home and away are the kernel's, and so is the CPU time of each pla
 sampled.  What the totals have beyond the samples is divided among their programs, and marked as an estimate.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Open MPI ends a job whose parameters contradict each other, so one that would co
 `wide_tools/mpirun/mpirun` does the same for each mpirun that is started later through PATH.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ This module adds that column and openMosix's --ominfo and --ominfol formats. All
 unchanged, so mps supports whatever the installed ps does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -3,15 +3,14 @@
 This module handles the screen and the keys. Permissions for an action are checked by the daemon or the kernel.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import curses
 
 from moscmd.command import CommandParser, print_json, run
 from moscmd.mtop_settings import load, save
@@ -25,9 +24,6 @@ from omprotocol.control import request
 from omprotocol.durations import in_seconds
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
-
-if TYPE_CHECKING:
-    import curses
 
 MIGRATION_S = scaled(600.0)
 HELP_TEXT = """mtop: keys
@@ -107,8 +103,6 @@ def _mtop(arguments: Sequence[str]) -> int:
         return _batch(table, choice, options.command_line, 1 if options.once else options.iterations, options.delay)
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise MosixError("no-terminal", "this needs a terminal; use --once for text or --json", EXIT_USAGE)
-    import curses
-
     os.environ.setdefault("ESCDELAY", "25")
     try:
         return curses.wrapper(
@@ -171,9 +165,6 @@ class _Screen:
     def __init__(
         self, screen: curses.window, table: ProcessReader, choice: TableOptions, delay_s: float, with_arguments: bool
     ) -> None:
-        import curses
-
-        self._curses = curses
         self._screen = screen
         self._table = table
         self._choice = choice
@@ -204,7 +195,7 @@ class _Screen:
                 self._screen.timeout(max(0, round((next_at - time.monotonic()) * 1000)))
                 try:
                     key = self._screen.get_wch()
-                except self._curses.error:
+                except curses.error:
                     break
                 if key in ("q", "Q"):
                     return 0
@@ -224,8 +215,8 @@ class _Screen:
         self._screen.erase()
         for number, line in enumerate(self._heading):
             self._put(number, line, 0, width)
-        self._put(TABLE_LINE - 1, self._message, self._curses.A_BOLD, width)
-        self._put(TABLE_LINE, HEADER.ljust(width), self._curses.A_REVERSE, width)
+        self._put(TABLE_LINE - 1, self._message, curses.A_BOLD, width)
+        self._put(TABLE_LINE, HEADER.ljust(width), curses.A_REVERSE, width)
         rows = chosen(self._rows, self._choice)
         fits = max(0, height - TABLE_LINE - 1)
         fits = min(fits, self._limit) if self._limit else fits
@@ -236,19 +227,19 @@ class _Screen:
 
     def _style(self, row: Process) -> int:
         if row.node > 0:
-            return self._curses.color_pair(1) if self._has_colours else self._curses.A_BOLD
+            return curses.color_pair(1) if self._has_colours else curses.A_BOLD
         if row.state == "R":
-            return self._curses.color_pair(2) if self._has_colours else 0
+            return curses.color_pair(2) if self._has_colours else 0
         return 0
 
     def _put(self, line: int, text: str, attribute: int, width: int) -> None:
         try:
             self._screen.addnstr(line, 0, text, max(1, width), attribute)
-        except self._curses.error:
+        except curses.error:
             pass  # curses fails on the bottom right cell, and if the terminal shrank since we read its size
 
     def _handle(self, key: int | str) -> None:
-        curses, choice = self._curses, self._choice
+        choice = self._choice
         page = max(1, self._screen.getmaxyx()[0] - TABLE_LINE - 2)
         scroll = {curses.KEY_UP: -1, curses.KEY_DOWN: 1, curses.KEY_PPAGE: -page, curses.KEY_NPAGE: page}
         self._message = ""
@@ -319,14 +310,13 @@ class _Screen:
         if not text:
             return ""
         to = "home" if text == "0" else text if text in ("home", "balance") else node_number(text)
-        self._put(TABLE_LINE - 1, f"moving {pid} ...", self._curses.A_BOLD, self._screen.getmaxyx()[1])
+        self._put(TABLE_LINE - 1, f"moving {pid} ...", curses.A_BOLD, self._screen.getmaxyx()[1])
         self._screen.refresh()
         request("migrate", {"pid": pid, "to": to}, timeout_s=MIGRATION_S)
         self._sample()
         return f"process {pid} has moved"
 
     def _ask(self, prompt: str) -> str:
-        curses = self._curses
         self._screen.move(TABLE_LINE - 1, 0)
         self._screen.clrtoeol()
         self._put(TABLE_LINE - 1, prompt, curses.A_BOLD, self._screen.getmaxyx()[1])
@@ -354,7 +344,7 @@ class _Screen:
         self._screen.timeout(-1)
         try:
             self._screen.get_wch()
-        except self._curses.error:
+        except curses.error:
             return
 
 

@@ -3,8 +3,6 @@
 As in top, a missing or invalid file is ignored.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path
@@ -28,7 +26,7 @@ def load() -> dict[str, Any]:
     """Return the saved settings, without any of the wrong type."""
     try:
         stored = json.loads(read_text(_path(), "bad-config"))
-    except (OSError, MosixError, ValueError, RecursionError):
+    except OSError, MosixError, ValueError, RecursionError:
         return {}
     if not isinstance(stored, dict):
         return {}

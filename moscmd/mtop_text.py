@@ -3,8 +3,6 @@
 The columns are top's, plus the node (N#) between user and priority. Colours and keys are handled in `moscmd.mtop`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ With `mosrun --no-io-uring` the call fails in every process.  With `mosrun --wid
 contains libuv, because another program may depend on io_uring.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

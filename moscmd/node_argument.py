@@ -4,8 +4,6 @@ A number needs no daemon. A name is looked up first among the names that the nod
 resolver.
 """
 
-from __future__ import annotations
-
 import socket
 
 from omprotocol.control import request
@@ -59,5 +57,5 @@ def _ask(verb: str, **args: str) -> int | None:
 def _resolve(host: str) -> list[str]:
     try:
         return [str(entry[4][0]) for entry in socket.getaddrinfo(host, None, socket.AF_INET, socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []

@@ -4,8 +4,6 @@ The move begins only after mosrun has exec'd the program, so a detached process 
 not a child of the job, has its own session, keeps only standard error open, and exits when the move ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -5,8 +5,6 @@ command line instead.  Scripts find the rest of a JDK by the real path of `java`
 JDK that consists of symbolic links, in the user's cache.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

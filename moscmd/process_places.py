@@ -3,8 +3,6 @@
 Uses one `process.list` request and never reads the hpc tree. Without a daemon, every process counts as local.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A migrated process is shown with its usage on the host, if the daemon knows it, 
 nothing.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable
@@ -70,7 +68,7 @@ class ProcessReader:
                 continue
             try:
                 row = self._row(pid, places, uptime_s, elapsed_s, after, with_arguments)
-            except (OSError, ValueError, IndexError):
+            except OSError, ValueError, IndexError:
                 continue  # the process exited while we were reading it
             rows.append(row)
         self._before, self._sampled_at = after, now

@@ -3,8 +3,6 @@
 On the home node, ps sees only the deputy, which has a few kilobytes of memory and uses no CPU time.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time
@@ -46,6 +44,6 @@ def with_fields(line: str, fields: Mapping[str, re.Match[str]], use: dict[str, s
 def _age_s(pid: int) -> float:
     try:
         ticks = ProcStat.read(pid).start_ticks
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 1.0
     return max(1.0, time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK"))

@@ -1,7 +1,5 @@
 """Computes top's "%Cpu(s)" line for this machine from the first line of /proc/stat."""
 
-from __future__ import annotations
-
 SHOWN = (("us", 0), ("sy", 2), ("ni", 1), ("id", 3), ("wa", 4), ("hi", 5), ("si", 6), ("st", 7))
 """top's labels, each with the column of /proc/stat that it stands for."""
 

@@ -1,7 +1,5 @@
 """Shows the phases of a move, a save or a restart on a terminal."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

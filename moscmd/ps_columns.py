@@ -4,8 +4,6 @@ Counting words is not enough, because a name can have blanks.  Positions are not
 too wide shifts the rest of its line to the right.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The options follow the original setpe. To install a map, it validates everything
 the daemon. If that last step fails, it restores the old file.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from ipaddress import IPv4Address

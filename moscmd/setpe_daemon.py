@@ -1,7 +1,5 @@
 """Daemon control for `setpe`: reads the running map, installs a map file atomically, starts and stops omdiscd."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -118,6 +116,6 @@ def _daemon_pid(path: Path) -> int | None:
     try:
         pid = int(path.read_text(encoding="ascii"))
         command = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return pid if b"omdiscd" in command else None

@@ -4,8 +4,6 @@ The format is that of the original showmap: one row per node that is up, with "a
 additional addresses.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Aligns the columns of a table that a command prints.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 

@@ -1,7 +1,5 @@
 """The directory in a user's cache in which mosrun keeps files for jobs."""
 
-from __future__ import annotations
-
 import errno
 import os
 import pwd

@@ -6,8 +6,6 @@ its user's configuration files.  So each tool has a wrapper or a start-up file i
 unless WIDE_VARIABLE is set.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 It defines the order of start and shutdown, and the task group in which all work runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

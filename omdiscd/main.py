@@ -1,7 +1,5 @@
 """The command `omdiscd`: its options, and the choice between the daemon and the steps of a shutdown or a boot."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import gc

@@ -182,7 +182,7 @@ def _empty_and_remove(top: Path) -> None:
         try:
             for process in (group / "cgroup.procs").read_text().split():
                 os.kill(int(process), signal.SIGKILL)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass
         try:
             group.rmdir()

@@ -153,7 +153,7 @@ class Cluster:
             take_down(self.name)
             raise
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -203,7 +203,7 @@ def _keeper_of(name: str) -> state.LabProcess | None:
     try:
         record = json.loads((state.lab_directory(name) / "maker").read_text())
         keeper = state.LabProcess(**record)
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
     return keeper if keeper.runs() else None
 

@@ -15,6 +15,7 @@ import time
 from collections import deque
 
 from omlab import kernel
+from omprotocol import linux_calls
 
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _TAP_WITH_OFFLOAD_HEADER = 0x5002  # IFF_TAP | IFF_NO_PI | IFF_VNET_HDR
@@ -24,7 +25,7 @@ _PACKET_BYTES_MAX = 65 << 10
 
 def main() -> None:
     """Create the device, and fork the process that serves it. Raises OSError."""
-    device, delay_s, keeper = sys.argv[1], float(sys.argv[2]) / 1e3, os.pidfd_open(int(sys.argv[3]))
+    device, delay_s, keeper = sys.argv[1], float(sys.argv[2]) / 1e3, linux_calls.pidfd_open(int(sys.argv[3]))
     tap = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(tap, _TUNSETIFF, struct.pack("16sH22x", device.encode(), _TAP_WITH_OFFLOAD_HEADER))
     fcntl.ioctl(tap, _TUNSETOFFLOAD, _WHOLE_SEGMENTS)

@@ -1,7 +1,5 @@
 """The build of the demonstration: a generated C program, made on one node and then with the cluster."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import NamedTuple

@@ -19,14 +19,10 @@ from typing import Any, NoReturn
 
 from omlab import cgroups, kernel, network, node_root, state
 from omlab.init import Init
+from omprotocol import linux_calls
 
 _NODE_NAMESPACES = (
-    kernel.CLONE_NEWNS
-    | kernel.CLONE_NEWNET
-    | kernel.CLONE_NEWUTS
-    | kernel.CLONE_NEWIPC
-    | kernel.CLONE_NEWPID
-    | kernel.CLONE_NEWCGROUP
+    os.CLONE_NEWNS | os.CLONE_NEWNET | os.CLONE_NEWUTS | os.CLONE_NEWIPC | os.CLONE_NEWPID | kernel.CLONE_NEWCGROUP
 )
 
 
@@ -38,7 +34,7 @@ def main() -> NoReturn:
     """
     kernel.reset_signals()
     # Watch the owner too: end of file is not enough, because a fork of the owner may keep the pipe open.
-    owner = os.pidfd_open(os.getppid())
+    owner = linux_calls.pidfd_open(os.getppid())
     spec = json.loads(sys.stdin.buffer.readline())
     wake = _wake_on_termination()
     name = spec["name"]
@@ -93,7 +89,7 @@ def _build(spec: dict[str, Any], nodes: dict[int, int]) -> None:
     directory = state.lab_directory(name)
     kernel.set_process_name("omlab")
     kernel.adopt_orphans()
-    kernel.unshare(kernel.CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     network.make_bridge()
     addresses = {number: network.address(number) for number in range(1, count + 1)}
     host_cgroups = cgroups.hierarchies()
@@ -149,7 +145,7 @@ def _fork_init(groups: list[Path]) -> int:
         try:
             # The cgroup of a process at unshare(2) becomes the root of its cgroup namespace.
             cgroups.join(groups)
-            kernel.unshare(_NODE_NAMESPACES)
+            os.unshare(_NODE_NAMESPACES)
             cgroups.join_leaves(groups)
             pid = os.fork()
             if pid == 0:

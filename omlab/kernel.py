@@ -1,6 +1,6 @@
-"""ctypes wrappers for the system calls that the virtual cluster needs and Python 3.11 lacks.
+"""ctypes wrappers for the system calls that the virtual cluster needs and Python lacks.
 
-They cover namespaces, mounts and process attributes. A failure raises OSError with the arguments in its message; there
+They cover mounts and process attributes. A failure raises OSError with the arguments in its message; there
 are no retries or fallbacks.
 """
 
@@ -9,12 +9,7 @@ import os
 import signal
 from pathlib import Path
 
-CLONE_NEWNS = 0x00020000
 CLONE_NEWCGROUP = 0x02000000
-CLONE_NEWUTS = 0x04000000
-CLONE_NEWIPC = 0x08000000
-CLONE_NEWPID = 0x20000000
-CLONE_NEWNET = 0x40000000
 
 MS_NOSUID = 0x2
 MS_NODEV = 0x4
@@ -41,11 +36,6 @@ def _check(result: int, what: str) -> None:
     if result == -1:
         code = ctypes.get_errno()
         raise OSError(code, f"{what}: {os.strerror(code)}")
-
-
-def unshare(flags: int) -> None:
-    """unshare(2): enter new namespaces as given by CLONE_NEW* flags. A new PID namespace applies only to children."""
-    _check(_libc.unshare(ctypes.c_int(flags)), f"unshare {flags:#x}")
 
 
 def mount(source: str, target: Path | str, kind: str = "", flags: int = 0, options: str = "") -> None:

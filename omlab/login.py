@@ -40,7 +40,7 @@ class Login:
         termios.tcsetattr(self._terminal, termios.TCSANOW, modes)
         self._until_prompt("bash", 60.0)
 
-    def run(self, line: str, timeout_s: float = 600.0) -> "CompletedProcess[str]":
+    def run(self, line: str, timeout_s: float = 600.0) -> CompletedProcess[str]:
         """Type one command line, and wait for the next prompt.  The result's `stdout` is what the terminal shows.
 
         Raises TimeoutExpired, or RuntimeError if the shell ends.
@@ -48,7 +48,7 @@ class Login:
         os.write(self._terminal, f"{line}\n".encode())
         return self._until_prompt(line, timeout_s)
 
-    def _until_prompt(self, line: str, timeout_s: float) -> "CompletedProcess[str]":
+    def _until_prompt(self, line: str, timeout_s: float) -> CompletedProcess[str]:
         end = time.monotonic() + timeout_s
         while not (prompt := _PROMPTED.search(self._unread)):
             if not select.select([self._terminal], [], [], max(end - time.monotonic(), 0))[0]:
@@ -60,7 +60,7 @@ class Login:
         written, self._unread = self._unread[: prompt.start()], self._unread[prompt.end() :]
         return CompletedProcess(line, int(prompt[1]), _as_shown(written))
 
-    def __enter__(self) -> "Login":
+    def __enter__(self) -> Login:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,7 +1,5 @@
 """The command `omlab`: creates and controls a cluster of virtual nodes on this machine."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys
@@ -154,7 +152,7 @@ def _status(arguments: argparse.Namespace) -> int:
 def _daemon_answers(node: Node) -> bool:
     try:
         node.wait_for_daemon(timeout_s=0)
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     return True
 

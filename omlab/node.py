@@ -68,7 +68,7 @@ class Node:
         data: bytes = b"",
         directory: str | None = None,
         environment: dict[str, str] | None = None,
-    ) -> "CompletedProcess[str]":
+    ) -> CompletedProcess[str]:
         """Run a program to completion and capture its output as text.
 
         Raises CalledProcessError, with both outputs attached, if `check` is set and the status is not 0. On timeout,

@@ -208,7 +208,7 @@ class NodeProcess:
             self.terminal = None
         self._socket.close()
 
-    def __enter__(self) -> "NodeProcess":
+    def __enter__(self) -> NodeProcess:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -217,7 +217,7 @@ class NodeProcess:
             self.wait()
         self.close()
 
-    def completed(self, stdout: bytes, stderr: bytes) -> "CompletedProcess[str]":
+    def completed(self, stdout: bytes, stderr: bytes) -> CompletedProcess[str]:
         """Return a CompletedProcess for the exited program, with its output decoded as text."""
         assert self.returncode is not None
         texts = (part.decode(errors="replace") for part in (stdout, stderr))

@@ -39,7 +39,7 @@ class LabProcess:
     start_ticks: int
 
     @classmethod
-    def of(cls, pid: int) -> "LabProcess":
+    def of(cls, pid: int) -> LabProcess:
         """The process that has this PID now. Raises ProcessLookupError when there is none."""
         return cls(pid, _start_ticks(pid))
 
@@ -84,7 +84,7 @@ def load(name: str) -> Lab | None:
         raw = json.loads((lab_directory(name) / "lab.json").read_text())
         nodes = {int(number): LabProcess(**process) for number, process in raw["nodes"].items()}
         return Lab(raw["name"], LabProcess(**raw["keeper"]), nodes, raw["detached"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
 
 

@@ -87,7 +87,7 @@ def _with_pipes(process: NodeProcess) -> int:
 def _readable_input() -> bool:
     try:
         return Path(f"/proc/self/fdinfo/{sys.__stdin__.fileno() if sys.__stdin__ else 0}").exists()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -4,8 +4,6 @@ The command calls getsid(2) with a PID that cannot exist. At home that fails at 
 held while the process is brought home, and fails with EREMOTE if that is not possible (docs/dev/returning-home.md).
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import os

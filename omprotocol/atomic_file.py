@@ -1,7 +1,5 @@
 """Replaces a file in one step, so that a reader finds either the old or the new content."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The base of the tables of reasons."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 

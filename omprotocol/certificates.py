@@ -6,8 +6,6 @@ the key and names the node. The leaf's private key stays in memory. Validity dat
 allows: the wall clock never decides who belongs to the cluster.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import os
@@ -20,6 +18,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from omprotocol import linux_calls
 
 _CA_INFO = b"openmosix/ca/v1"
 _NOT_BEFORE = datetime.datetime(2000, 1, 1)
@@ -113,7 +113,9 @@ def _prepare(context: ssl.SSLContext, identity: Identity) -> None:
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_STRICT
     context.set_ecdh_curve("prime256v1")  # a machine's own first choice may be P-384, at three times the CPU time
     context.load_verify_locations(cadata=identity.authority_pem)
-    fd = os.memfd_create("openmosix-leaf", os.MFD_CLOEXEC)  # the ssl module takes a private key from a file only
+    fd = linux_calls.memfd_create(
+        "openmosix-leaf", linux_calls.MFD_CLOEXEC
+    )  # the ssl module takes a private key from a file only
     try:
         os.write(fd, identity.certificate_pem + identity.private_key_pem)
         context.load_cert_chain(f"/proc/self/fd/{fd}")

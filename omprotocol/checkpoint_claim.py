@@ -4,8 +4,6 @@ The checkpoint itself cannot carry the lock: it does not exist before the first 
 lock file names the job's process and node.  A lock file that nobody has locked, as after a power cut, means nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

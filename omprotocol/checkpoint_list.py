@@ -1,7 +1,5 @@
 """What the clients of the verb `checkpoint.list` add to it, since the daemon does not look at the files."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What a command asks of a checkpoint's writer, and what it learns from it."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import Any, NamedTuple

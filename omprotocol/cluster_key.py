@@ -4,8 +4,6 @@ The key is all that a node needs to join the cluster, so a file that other users
 key never appears in a log or a message. This module avoids importing `cryptography`, because the commands use it too.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -40,7 +38,7 @@ def load(path: Path) -> bytes:
     _check_parents(path)
     try:
         key = base64.b64decode(text.strip(), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         key = b""
     if len(key) != KEY_BYTES or len(text) > _FILE_LIMIT_BYTES:
         raise _refused(path, f"it does not hold {KEY_BYTES} bytes as one line of base64")

@@ -4,8 +4,6 @@ The protocol is JSON lines over the Unix stream socket `Paths.control_socket`. T
 standard library, so that commands start quickly. The daemon checks permissions, from the socket's credentials.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Callable, Mapping
@@ -100,7 +98,7 @@ def _read_answer(
 def _parsed(line: bytes) -> dict[str, Any]:
     try:
         answer = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         answer = None
     if not isinstance(answer, dict):
         raise MosixError("bad-answer", "The openMosix daemon gave an invalid answer: see its log.")

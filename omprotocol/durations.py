@@ -1,7 +1,5 @@
 """Durations as users type them, and in the words that messages use.  Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ A `MosixError` carries a stable code for programs, one sentence for people and t
 that ends with it. Never add fields that cannot be written as JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Self
 

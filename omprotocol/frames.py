@@ -1,7 +1,5 @@
 """The framing of messages between nodes: a 4-byte big-endian length, then one msgpack map."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -57,5 +55,5 @@ async def read_frame(reader: asyncio.StreamReader, limit_bytes: int = FRAME_LIMI
         return _decode(await reader.readexactly(length))
     except asyncio.IncompleteReadError:
         raise FrameError("The connection ended inside a message.") from None
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         raise FrameError("A message is not a msgpack map.") from None

@@ -1,7 +1,5 @@
 """Finds the compilers on a search path.  A build starts many runs at once, before the daemon can learn of them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The entries of a node's timeline, as the catcher tells the daemon and the verb `timeline` reports them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

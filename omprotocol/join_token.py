@@ -3,8 +3,6 @@
 It says where the invitation is served, and holds the secret with which both sides authenticate.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from dataclasses import dataclass, field

@@ -4,16 +4,13 @@ Python represents each byte of a name that is not UTF-8 as a lone surrogate (PEP
 such as "\\udce9".  The `json` module accepts that, but msgspec does not, so only such values take the slower way.
 """
 
-from __future__ import annotations
-
 import json
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from omprotocol.reason import as_text
 
-_Value = TypeVar("_Value")
 _encode: Final = msgspec.json.Encoder(enc_hook=as_text).encode
 
 
@@ -25,7 +22,7 @@ def encode_json(value: object) -> bytes:
         return json.dumps(msgspec.to_builtins(value, enc_hook=as_text, str_keys=True), separators=(",", ":")).encode()
 
 
-def decode_json(data: bytes, form: type[_Value]) -> _Value:
+def decode_json[Value](data: bytes, form: type[Value]) -> Value:
     """Raises msgspec.MsgspecError, RecursionError, and ValueError, also for a surrogate that stands for no byte."""
     try:
         return msgspec.json.decode(data, type=form)

@@ -6,8 +6,6 @@ field that it depends on.  To add a program, add a row to `_ROWS`.  A field's de
 Any process can take any name, so a field may never grant a privilege.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any, Final, NamedTuple

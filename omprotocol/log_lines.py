@@ -1,7 +1,5 @@
 """The form of a line in every log of openMosix. No text from a user or another node can begin a line of its own."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 

@@ -1,7 +1,5 @@
 """How much memory this machine has left.  The daemon, the shims and the commands all ask here."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 
@@ -22,6 +20,6 @@ def _zfs_cache_bytes(proc: Path) -> int:
     try:
         with open(f"{proc}/spl/kstat/zfs/arcstats", encoding="ascii") as file:
             sizes = {line.split()[0]: int(line.split()[2]) for line in file if line.startswith(("size ", "c_min "))}
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return 0
     return max(0, sizes.get("size", 0) - sizes.get("c_min", 0))

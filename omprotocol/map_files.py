@@ -4,8 +4,6 @@ The *active map*, `Paths.map_file`, is the one that the daemon reads. It is eith
 a symbolic link to the *boot map*: the first that exists of /etc/openmosix.map, /etc/mosix.map and /etc/hpc.map.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

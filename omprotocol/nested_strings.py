@@ -1,7 +1,5 @@
 """Changes every string in plain data, for the codecs that cannot carry all names.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

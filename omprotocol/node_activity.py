@@ -1,7 +1,5 @@
 """What a node has been doing in the last minutes, as the daemons tell each other and `node.details` reports it."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

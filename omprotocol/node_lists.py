@@ -1,7 +1,5 @@
 """Names several nodes in a message."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 _NAMED_MAX = 8

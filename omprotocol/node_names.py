@@ -3,8 +3,6 @@
 This module knows only the syntax; the daemon maps addresses and names to nodes. Pure.
 """
 
-from __future__ import annotations
-
 import re
 
 _DECIMAL = re.compile(r"[0-9]{1,12}")

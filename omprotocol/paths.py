@@ -4,8 +4,6 @@ Names every directory, socket and file that several programs share. Each of the 
 environment variable, so that several nodes can run on one machine. Nothing is created or checked here.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

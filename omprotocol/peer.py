@@ -4,8 +4,6 @@ One timeout covers the whole call, from connecting to the last byte. There are n
 whether a verb is idempotent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

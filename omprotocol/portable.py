@@ -3,8 +3,6 @@
 AVX-512 has registers of its own, which a processor without it cannot hold.  Source: each library's manual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Makes text from users and other nodes safe for a terminal, a log or a shell."""
 
-from __future__ import annotations
-
 import os
 import shlex
 

@@ -1,7 +1,5 @@
 """The fields of /proc/PID/stat by name.  Source: proc_pid_stat(5)."""
 
-from __future__ import annotations
-
 import os
 
 _LINE_BYTES = 4096

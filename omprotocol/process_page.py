@@ -1,10 +1,8 @@
 """Filters, sorts and paginates a process list. Pure, and fast enough for tens of thousands of rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from omprotocol.known_programs import profile_of
 
@@ -48,8 +46,6 @@ class Row(Protocol):
     @property
     def name(self) -> str: ...
 
-
-R = TypeVar("R", bound=Row)
 
 KEYS: dict[str, Callable[[Any], Any]] = {
     "pid": lambda row: row.pid,
@@ -100,7 +96,7 @@ def is_helper(command: str, name: str = "") -> bool:
     return any(one.startswith(_HELPERS) for one in (name, *program))
 
 
-def page_of(rows: Sequence[R], wanted: Wanted) -> tuple[list[R], int]:
+def page_of[R: Row](rows: Sequence[R], wanted: Wanted) -> tuple[list[R], int]:
     """Return one page of rows and the number of rows that match. An unknown sort key sorts by PID."""
     kept = [row for row in rows if _matches(row, wanted)]
     key = KEYS.get(wanted.sort, KEYS["pid"])

@@ -3,8 +3,6 @@
 Command lines are untrusted text: they are truncated here and must be displayed as plain text only.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import time
@@ -85,7 +83,7 @@ class ProcessLook:
             if "part_of" not in (place := places.get(pid, {})):
                 try:
                     row = self._row(pid, place, now - self._sampled_at, uptime_s, after)
-                except (OSError, ValueError, IndexError):
+                except OSError, ValueError, IndexError:
                     continue  # it exited while being read
                 if row is not None:
                     found.append(row)
@@ -188,6 +186,6 @@ def same_process(pid: int, start: int) -> None:
     try:
         if ProcStat.read(pid).start_ticks == start:
             return
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         pass
     raise MosixError("no-such-process", f"Process {pid} has ended.", EXIT_NOT_FOUND)

@@ -1,7 +1,5 @@
 """How many processors this process may use.  The daemon and the commands ask here, so that a lab can emulate more."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

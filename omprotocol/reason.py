@@ -1,7 +1,5 @@
 """`Reason`, a cause as a value: a stable code with details, and the words that were made from them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

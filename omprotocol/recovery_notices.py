@@ -1,7 +1,5 @@
 """The sentences about a job whose host is lost, which the shims, the commands and the view all use."""
 
-from __future__ import annotations
-
 from typing import Final
 
 NEEDS_CONSENT: Final = "recovery-inexact"

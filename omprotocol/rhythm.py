@@ -4,8 +4,6 @@ A wake-up costs more than most polls. Each daemon has its own phase, so that sev
 decide at the same moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

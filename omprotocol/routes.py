@@ -1,7 +1,5 @@
 """Finds the interface through which this machine reaches an address, without sending anything."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv4Address
 

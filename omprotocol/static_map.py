@@ -4,8 +4,6 @@ Handles the text format (openmosix.map(5)) and the binary records of `admin/conf
 Pure: the caller passes a function that resolves host names, and no file is opened here.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import struct

@@ -1,7 +1,5 @@
 """Walks the user's own temporary files, for a checkpoint."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Reads configuration files within a size limit, and formats messages about errors in them."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable
 from pathlib import Path

@@ -3,8 +3,6 @@
 Asks the kernel and the resolver; changes nothing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import socket
@@ -24,7 +22,7 @@ def resolve(host: str) -> str | None:
     """The IPv4 address of a host name, None for an unknown one."""
     try:
         return socket.gethostbyname(host)
-    except (OSError, ValueError, TypeError):  # ValueError, TypeError: characters that are invalid in a host name
+    except OSError, ValueError, TypeError:  # ValueError, TypeError: characters that are invalid in a host name
         return None
 
 

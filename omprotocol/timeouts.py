@@ -4,17 +4,13 @@ The daemon, its helper processes and the commands each read it once, when they s
 counts as 1 here; the daemon checks the whole file and reports it.
 """
 
-from __future__ import annotations
-
 import functools
-from typing import TypeVar
 
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 from omprotocol.text_files import read_text
 
 SCALE_MAX = 100
-_Seconds = TypeVar("_Seconds", int, float)
 
 
 @functools.cache
@@ -22,7 +18,7 @@ def scale() -> int:
     """The configured factor, 1 to SCALE_MAX."""
     try:
         text = read_text(Paths.from_environment().config_file, "bad-config")
-    except (OSError, MosixError):
+    except OSError, MosixError:
         return 1
     return scale_in(text)
 
@@ -35,11 +31,11 @@ def scale_in(configuration: str) -> int:
 
     try:
         factor = parse_toml(configuration)["timeouts"]["scale"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return 1
     return factor if type(factor) is int and 1 <= factor <= SCALE_MAX else 1
 
 
-def scaled(seconds: _Seconds) -> _Seconds:
+def scaled[Seconds: (int, float)](seconds: Seconds) -> Seconds:
     """Return a timeout multiplied by `scale()`. Not for polling intervals or cache lifetimes."""
     return seconds * scale()

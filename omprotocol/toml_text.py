@@ -1,7 +1,5 @@
 """Parses the text of openmosix.toml within limits.  Every reader of that file uses this module.  Pure."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from typing import Any, Final

@@ -3,8 +3,6 @@
 A shim outlives a change of the address, and so of the number, of the node at its other end.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The command `omsetup`: runs the part of `make setup` that an installation by pip lacks."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

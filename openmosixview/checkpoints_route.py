@@ -1,7 +1,5 @@
 """The HTTP route /api/checkpoints: this node's jobs of `mosrun --checkpoint`, as far as the user may see them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 The doctor is `mosctl doctor` itself, run as the view's user: it works without a daemon, and makes the test moves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -64,7 +62,7 @@ async def _run_doctor(node: int) -> dict[str, Any]:
         await process.wait()
     try:
         data: dict[str, Any] = json.loads(output)["data"]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         why = errors.decode(errors="replace").strip().rpartition("\n")[2]
         raise MosixError("failed", f"The doctor could not be run: {why or 'it gave no answer'}") from None
     if "findings" not in data:

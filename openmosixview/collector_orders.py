@@ -4,13 +4,11 @@ Each request opens the database anew, in a thread, because the collector is a se
 any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -21,7 +19,6 @@ from openmosixview.collector.schema import open_history
 from openmosixview.json_requests import body_of, query_number, word
 from openmosixview.view import ViewState
 
-T = TypeVar("T")
 ORDERS = ("start", "stop", "checkpoint", "save")
 _AFTER_ALL = 10**11
 """A Unix time that is later than every sample."""
@@ -108,7 +105,7 @@ class CollectorOrders:
         body = await self._query_history(request, lambda connection: reading.as_json(connection, start, end))
         return web.json_response(body, headers=_attachment("json"))
 
-    async def _query_history(self, request: web.Request, ask: Callable[[sqlite3.Connection], T]) -> T:
+    async def _query_history[T](self, request: web.Request, ask: Callable[[sqlite3.Connection], T]) -> T:
         path = self._view.collector.history_named(request.query.get("history", ""))
 
         def answer() -> T:

@@ -3,8 +3,6 @@
 Needs no third-party library.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter

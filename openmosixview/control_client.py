@@ -3,8 +3,6 @@
 It limits concurrent connections and applies timeouts. Permission checks are left to the daemon.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Mapping
@@ -53,14 +51,14 @@ class ControlClient:
         try:
             async with asyncio.timeout(timeout_s):
                 return await asyncio.open_unix_connection(str(self.path), limit=ANSWER_LIMIT_BYTES)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             message = f"No openMosix daemon runs on this machine ({self.path}): start omdiscd first."
             message += " With systemd, run 'systemctl start omdiscd'."
             raise MosixError("no-daemon", message, EXIT_NO_DAEMON) from None
         except PermissionError:
             message = f"Permission denied on {self.path}: the daemon's directory is closed to you."
             raise MosixError("permission", message, EXIT_REFUSED) from None
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             message = f"The openMosix daemon is too busy to take a request ({self.path}): try again."
             raise MosixError("timeout", message, EXIT_TIMEOUT) from None
         except OSError as error:
@@ -81,7 +79,7 @@ class ControlClient:
             except TimeoutError:
                 message = f"The openMosix daemon did not answer '{verb}' within {timeout_s:g} s."
                 raise MosixError("timeout", message, EXIT_TIMEOUT) from None
-            except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+            except asyncio.IncompleteReadError, asyncio.LimitOverrunError:
                 raise _ended(verb) from None
             answer = _parsed(line)
             if isinstance(answer.get("progress"), dict):
@@ -102,7 +100,7 @@ def _ended(verb: str) -> MosixError:
 def _parsed(line: bytes) -> dict[str, Any]:
     try:
         answer = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         answer = None
     if not isinstance(answer, dict):
         raise MosixError("bad-answer", "The openMosix daemon gave an answer that makes no sense: see its log.")

@@ -3,8 +3,6 @@
 It stops cross-origin requests, DNS rebinding and other local users before they reach a handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Validates the arguments of API requests, and turns errors into JSON responses with a message for the user."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Awaitable, Callable
@@ -35,7 +33,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
         if not request.path.startswith("/api/") or error.status < 400:
             raise
         return web.json_response({"error": {"code": "http", "message": error.reason}}, status=error.status)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         log.exception("view.handler_failed")
         body = {"code": "internal", "message": "The view failed on this request: see its terminal."}
         return web.json_response({"error": body}, status=500)
@@ -47,7 +45,7 @@ async def body_of(request: web.Request) -> dict[str, Any]:
         body = json.loads(await request.text())
     except LookupError:
         raise MosixError("bad-charset", "The charset of the order is unknown: send UTF-8.", EXIT_USAGE) from None
-    except (ValueError, RecursionError, web.RequestPayloadError):
+    except ValueError, RecursionError, web.RequestPayloadError:
         body = None
     if not isinstance(body, dict):
         raise bad("An order is one JSON object.")

@@ -5,8 +5,6 @@ a deadline for it. Beyond the limits the oldest stranger is dropped, not the new
 address, and silent connections must not lock out the owner.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ The daemon is polled once a second however many pages are open, and not at all w
 latest state of each topic, never a backlog.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

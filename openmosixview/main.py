@@ -4,8 +4,6 @@ All five run the same web server, called the view, until interrupted; they diffe
 prints a login URL at startup, and a new one whenever the user presses Enter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

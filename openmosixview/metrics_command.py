@@ -1,7 +1,5 @@
 """The command openmosixmetrics: serves /metrics, and nothing else, until it is signalled. It needs no privileges."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The route /metrics, which the view and openmosixmetrics both serve."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

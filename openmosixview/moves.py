@@ -3,8 +3,6 @@
 Each runs in a task of the server, so closing the page does not affect it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable
 from typing import Any

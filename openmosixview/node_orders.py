@@ -3,8 +3,6 @@
 This module lists the settings that a page may change. Each node's daemon checks the request itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

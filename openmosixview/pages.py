@@ -1,7 +1,5 @@
 """HTTP routes for the HTML pages and static files. All are served unchanged; there is no templating."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from aiohttp import web

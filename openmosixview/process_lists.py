@@ -4,8 +4,6 @@ Local processes are read from /proc, so they are visible even without a daemon. 
 daemons, which are told the requesting user. Rows from other nodes are validated field by field.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -130,7 +128,7 @@ class ProcessLists:
             answer = await self.ask(node, "process.table", args)
             total, in_all, away = (int(answer[name]) for name in ("total", "all", "away"))
             return Listing(_rows(answer, node), total, in_all, away, {str(name)[:64] for name in answer["users"]})
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return Listing(failures={node: "Its list of processes makes no sense."})
         except MosixError as error:
             return Listing(failures={node: error.message})

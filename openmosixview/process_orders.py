@@ -4,8 +4,6 @@ Signals and nice values for the user's own local processes are applied directly,
 All other actions are checked by the daemon on the process's node.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable
@@ -13,6 +11,7 @@ from typing import Any
 
 from aiohttp import web
 
+from omprotocol import linux_calls
 from omprotocol.errors import EXIT_REFUSED, MosixError
 from omprotocol.process_page import MAX_ROWS, Wanted, is_helper, is_idle
 from omprotocol.process_rows import FIRST_ORDINARY_UID, ProcessRow, as_plain, owner_of, same_process
@@ -152,11 +151,11 @@ class ProcessOrders:
             return await self._act_through_daemon(home, "process.signal", args, f"{name} sent")
 
         def send() -> None:
-            fd = os.pidfd_open(pid)
+            fd = linux_calls.pidfd_open(pid)
             try:
                 # Check again with the pidfd open: from here on, PID reuse cannot redirect the signal.
                 same_process(pid, body["start"])
-                signal.pidfd_send_signal(fd, SIGNALS[name])
+                linux_calls.pidfd_send_signal(fd, SIGNALS[name])
             finally:
                 os.close(fd)
 

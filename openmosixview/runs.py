@@ -4,8 +4,6 @@ Each program runs as the server's user in its own session, and is terminated whe
 terminal if it must outlive the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ Tokens and sessions exist only in memory. A token works once and expires after a
 browser history grants no access.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """The HTTP route /api/timeline: what is new in the timeline of one home.  Its daemon decides what the user may see."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

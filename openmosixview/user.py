@@ -3,8 +3,6 @@
 This is for display only. The daemon checks the permission for every request itself.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 It owns all background tasks, and publishes the result of the last action for the status bar.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

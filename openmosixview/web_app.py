@@ -3,8 +3,6 @@
 The routes for the cluster, nodes, processes and the collector are in the `*_orders` modules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -5,8 +5,6 @@ Usage: .venv/bin/python packaging/completion.py
 The files are static: completing runs no program of ours. Node numbers come from the hpc tree's directory.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Usage: .venv/bin/python packaging/control_reference.py
 """
 
-from __future__ import annotations
-
 import dataclasses
 import importlib
 import inspect

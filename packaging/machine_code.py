@@ -5,8 +5,6 @@ COMPILER_VERSION, SOURCE_SHA256, the argument of `bytes.fromhex`, and each hexad
 of the symbol `name`. To export another entry point, add `NAME_OFFSET = 0x0` to the module.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import subprocess

@@ -8,8 +8,6 @@ A line "@include PATH" inserts a Markdown page of the repository, so that its te
 The first line may name several commands, as in "mosrun, nomig(1)"; the pages of the others are links to the first.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

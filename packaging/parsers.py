@@ -3,8 +3,6 @@
 Owns how a parser is got hold of: the command is run until it parses, and the parser is taken away from it.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 from typing import Any

@@ -52,10 +52,10 @@ build_library() {
     "$root/.venv/bin/python" "$here/runtime_lock.py" "$root/requirements.lock" "$new/names" >"$new/lock"
     quietly "$log" "$@" --python "$new/venv/bin/python" install --no-compile --no-deps --require-hashes \
         --only-binary :all: -r "$new/lock" || fail "could not install the Python packages"
-    rm -rf "$root/build"
+    rm -rf "$root/build/lib"
     quietly "$log" "$@" wheel --no-deps --no-build-isolation -w "$new/wheel" "$root" ||
         fail "could not build the package"
-    rm -rf "$root/build"
+    rm -rf "$root/build/lib"
     quietly "$log" "$@" --python "$new/venv/bin/python" install --no-compile --no-deps --no-index "$new"/wheel/*.whl ||
         fail "could not install the package"
     rm -f "$new"/venv/lib/python3.*/site-packages/openmosix*.dist-info/direct_url.json

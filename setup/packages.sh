@@ -21,7 +21,6 @@ ninja-build ninja-build ninja
 jupyter-nbconvert python3-nbconvert jupyter-nbconvert
 python3-ipykernel python3-ipykernel python-ipykernel
 groff-base groff-base groff
-python3-venv python3 python
 criu criu criu
 libcriu2 criu-libs -
 build-essential gcc,gcc-c++,make gcc,make

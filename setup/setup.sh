@@ -49,3 +49,4 @@ sh "$here/test_packages.sh"
 sh "$here/desk.sh"
 sh "$here/browser.sh"
 .venv/bin/python -m tests.support.c_libraries debian-trixie || say "could not fetch a C library; its tests will be skipped"
+.venv/bin/python -m tests.support.releases

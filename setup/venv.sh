@@ -3,33 +3,34 @@
 # pip would take the packages on the user's path for installed, and leave them out.
 unset PYTHONPATH
 
-# Builds for old C libraries, such as conda's, lack these system calls.
-PYTHON_CHECK='import os, sys; sys.exit(sys.version_info < (3, 11) or not {"pidfd_open", "memfd_create"} <= set(dir(os)))'
+PYTHON_VERSION=3.15
 
-# $PYTHON if set, else the system's own first: other users' processes can reach it, one below /root they cannot.
+is_new_python() { "$1" -c "import sys; sys.exit(sys.version_info < (${PYTHON_VERSION%.*}, ${PYTHON_VERSION#*.}))" 2>/dev/null; }
+
+# $PYTHON if set, else one for the whole system first: other users' processes can reach it, one below /root they cannot.
 find_python() {
-    for candidate in ${PYTHON:-/usr/bin/python3 python3 python3.13 python3.12 python3.11}; do
-        path=$(command -v "$candidate" 2>/dev/null) || continue
-        if "$path" -c "$PYTHON_CHECK" 2>/dev/null; then
-            printf '%s' "$path"
+    for candidate in ${PYTHON:-/usr/bin/python3 /usr/bin/python$PYTHON_VERSION /usr/local/bin/python$PYTHON_VERSION python3 python$PYTHON_VERSION}; do
+        if is_new_python "$candidate"; then
+            "$candidate" -c 'import os, sys; print(os.path.realpath(sys.executable))'
             return
         fi
     done
-    [ -z "${PYTHON:-}" ] || fail "PYTHON=$PYTHON is not a Python 3.11 or newer with os.pidfd_open and os.memfd_create"
-    fail "no Python 3.11 or newer with os.pidfd_open and os.memfd_create found" "Debian 12 and 13 have it: apt-get install python3"
+    [ -z "${PYTHON:-}" ] || fail "PYTHON=$PYTHON is not Python $PYTHON_VERSION or newer"
+    fail "no Python $PYTHON_VERSION or newer found" "install it where all users can read it, or name it: make PYTHON=FILE"
 }
 
 set_up_venv() {
-    # An environment keeps its interpreter until $PYTHON names another.
+    # An environment keeps its interpreter until that is too old, or $PYTHON names another.
+    is_new_python .venv/bin/python || rm -rf .venv
     if [ -n "${PYTHON:-}" ]; then
         python=$(find_python)
-        [ "$(readlink -f "$python")" = "$(readlink -f .venv/bin/python)" ] || rm -rf .venv
+        [ "$python" = "$(readlink -f .venv/bin/python)" ] || rm -rf .venv
     fi
     wanted=$(cat requirements.lock pyproject.toml setup/venv.sh setup/commands.sh scripts/* | sha256sum | cut -d' ' -f1)" $root"
     if [ -x .venv/bin/python ] && [ "$(cat .venv/.stamp 2>/dev/null)" = "$wanted" ]; then return; fi
     python=$(find_python)
     if ! [ -x .venv/bin/pip ] || [ "$(cat .venv/.home 2>/dev/null || echo "$root")" != "$root" ]; then
-        if ! "$python" -c 'import venv, ensurepip' 2>/dev/null; then apt_install "the virtual environment" python3-venv; fi
+        "$python" -c 'import venv, ensurepip' 2>/dev/null || apt_install "the virtual environment" "$(basename "$python")-venv"
         say "making .venv with $python"
         rm -rf .venv
         "$python" -m venv .venv || fail "could not make .venv with $python"

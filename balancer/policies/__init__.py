@@ -1,7 +1,5 @@
 """Balancing policies. All implement `Policy` and get the same `View`."""
 
-from __future__ import annotations
-
 from balancer.policies.interface import Policy
 from balancer.policies.mosix import MosixPolicy
 from balancer.policies.none import NonePolicy

@@ -1,7 +1,5 @@
 """The interface of a balancing policy. Policies are stateless: they use only the view and the generator given."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from balancer.draw import Draw

@@ -5,8 +5,6 @@ used the most CPU since it was last considered (at least one second), estimates 
 to the best. No lease is requested.
 """
 
-from __future__ import annotations
-
 from balancer.candidates import pair_reason, peer_reason
 from balancer.decay import CPUJOB, IOJOB
 from balancer.draw import Draw

@@ -1,7 +1,5 @@
 """No balancing: every process stays where it starts. The baseline of every comparison."""
 
-from __future__ import annotations
-
 from balancer.draw import Draw
 from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan

@@ -5,8 +5,6 @@ Each node costs n^(memory in use / memory) + n^(load / L), with L the smallest p
 largest load seen. A process goes where the sum over all nodes grows least.
 """
 
-from __future__ import annotations
-
 import math
 
 from balancer.candidates import peer_reason

@@ -5,8 +5,6 @@ target is still less loaded after receiving it. Old, small, CPU-bound processes 
 among the nearly best, because the best node would be overloaded if all nodes chose it.
 """
 
-from __future__ import annotations
-
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.cost import share
 from balancer.draw import Draw

@@ -1,7 +1,5 @@
 """Placement only: a new program starts on the node that looks least loaded and is never moved."""
 
-from __future__ import annotations
-
 from balancer.candidates import peer_reason
 from balancer.cost import share
 from balancer.draw import Draw

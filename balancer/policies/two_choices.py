@@ -1,7 +1,5 @@
 """The "power of two choices" (Mitzenmacher 2001): a new program starts on the less loaded of two random nodes."""
 
-from __future__ import annotations
-
 from balancer.draw import Draw
 from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan

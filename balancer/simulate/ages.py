@@ -3,8 +3,6 @@
 Every node sends once a period at its own phase; messages take no time and may be lost.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.draw import Draw

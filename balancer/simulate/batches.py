@@ -4,8 +4,6 @@ Short jobs are decided by what the other scenarios leave out, so this model adds
 nodes, exits are reported as they happen, the balancer gets the extra ticks that it asks for, and its vetoes apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

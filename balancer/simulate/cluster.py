@@ -4,8 +4,6 @@ This module decides nothing. Arrivals, ticks and messages become events for the 
 and messages. Messages take no time but may be lost; an unanswered lease request counts as a refusal.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 Every program counts as known to be worth placing, and every link as open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from balancer.draw import Draw

@@ -1,7 +1,5 @@
 """Means, percentiles and confidence intervals."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ All running jobs of a machine get the same CPU share, so two running totals per 
 standard CPU seconds) track the progress of all of them.
 """
 
-from __future__ import annotations
-
 from balancer.events import ProcessSample
 from balancer.memory import THRASH, USABLE
 from balancer.topology import ALL_FAST, Topology

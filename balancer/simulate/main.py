@@ -3,8 +3,6 @@
 This is the only module of the simulator that does I/O.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

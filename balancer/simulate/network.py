@@ -1,7 +1,5 @@
 """The simulated network: partitions and message loss."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from balancer.draw import Draw

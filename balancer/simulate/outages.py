@@ -1,7 +1,5 @@
 """Applies a scenario's outages and reports the resulting membership to the live nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The results of a simulation run."""
 
-from __future__ import annotations
-
 import msgspec
 
 from balancer.simulate.cluster import Simulation

@@ -1,7 +1,5 @@
 """Small charts as SVG text: lines for slowdown against rho or ages against nodes, and bars for speed-ups."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from xml.sax.saxutils import escape

@@ -1,7 +1,5 @@
 """Simulation scenarios: machines, jobs and outages. Each is a function of its options and a seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

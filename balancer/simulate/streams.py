@@ -4,8 +4,6 @@ A stream is a function of its parameters and a seed only. Times are seconds, siz
 standard processor, memory bytes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -3,11 +3,9 @@
 A check is passed when the whole interval lies within the bound, not only the mean.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -19,8 +17,6 @@ from balancer.simulate.scenarios import ScenarioOptions, prepare, simulate
 from balancer.simulate.world import StartCost
 
 ShowProgress = Callable[[str], None]
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class TargetCheck(msgspec.Struct, frozen=True):
@@ -40,7 +36,7 @@ class TargetCheck(msgspec.Struct, frozen=True):
 class Each(Protocol):
     """Calls a function with every item, perhaps in several processes; results in the order of the items."""
 
-    def __call__(self, function: Callable[[T], R], items: Iterable[T], /) -> Iterable[R]: ...
+    def __call__[T, R](self, function: Callable[[T], R], items: Iterable[T], /) -> Iterable[R]: ...
 
 
 class Effort(msgspec.Struct, frozen=True):

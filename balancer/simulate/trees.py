@@ -1,7 +1,5 @@
 """Simulated jobs with children: turns the samples of their busy processes into those that the daemon would give."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

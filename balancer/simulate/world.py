@@ -1,7 +1,5 @@
 """The fixed inputs of a simulation: machines, network and faults."""
 
-from __future__ import annotations
-
 import math
 from typing import Literal
 

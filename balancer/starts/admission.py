@@ -9,8 +9,6 @@ the same reason each compiler has a processor to itself, unless the latest jobs 
 processor gets two compilers, so that it has work while one of them starts or waits for files.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Hashable, Iterable, Iterator
 from operator import attrgetter

@@ -15,8 +15,6 @@ are of one kind if they have the same options -c, -S, -E, -f..., -m... and --...
 a compiler rests, its child, such as cc1, can be learned; otherwise the child counts for the compiler.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Mapping
 from typing import Final, Literal

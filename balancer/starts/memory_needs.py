@@ -6,8 +6,6 @@ The reservations of home's jobs on a host must fit into what that host had free 
 that is sent home by the host.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple

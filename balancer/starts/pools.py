@@ -4,8 +4,6 @@ The first worker on a host reads all its libraries from home, which costs home m
 others find them in the host's cache.  So the hosts are filled one after the other, and none gets a single worker.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Container
 from typing import Final

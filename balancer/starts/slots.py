@@ -4,8 +4,6 @@ Gossip is too slow for jobs that last a fraction of a second.  So home counts th
 and takes from the gossip only the load that these do not explain.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Iterator
 from typing import Final

@@ -5,10 +5,8 @@ once it has been in use for much longer than that takes.  Every later run still 
 must also use more CPU time than they would wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from balancer.links import LinkSpeed
 from omprotocol.bounded_dict import BoundedDict
@@ -23,7 +21,6 @@ CACHED_S: Final = 600.0
 """For how long a host is taken to have the files of a program that it has run."""
 _WEIGHT_OF_A_RUN: Final = 0.1
 _PROGRAMS_MAX: Final = 64
-_Program = TypeVar("_Program", bound=Hashable)
 
 
 class _Use:
@@ -33,27 +30,27 @@ class _Use:
         self.ran_at: dict[int, float] = {}
 
 
-class SlowHosts(Generic[_Program]):
+class SlowHosts[Program: Hashable]:
     """The recent use of each program.  `now` is in seconds on a monotonic clock."""
 
     def __init__(self) -> None:
-        self._uses: BoundedDict[_Program, _Use] = BoundedDict(_PROGRAMS_MAX)
+        self._uses: BoundedDict[Program, _Use] = BoundedDict(_PROGRAMS_MAX)
 
-    def seen(self, program: _Program, now: float) -> None:
+    def seen(self, program: Program, now: float) -> None:
         """A run of the program competes for home's processors."""
         use = self._uses[program] = self._uses.get(program) or _Use(now)
         if now - use.seen_at > PAUSE_S:
             use.since = now
         use.seen_at = now
 
-    def ran(self, program: _Program, node: int, cpu_s: float, now: float) -> None:
+    def ran(self, program: Program, node: int, cpu_s: float, now: float) -> None:
         """A run has ended on a host."""
         self.seen(program, now)
         use = self._uses[program]
         mean_s = cpu_s if use.mean_cpu_s is None else use.mean_cpu_s
         use.mean_cpu_s, use.ran_at[node] = mean_s + _WEIGHT_OF_A_RUN * (cpu_s - mean_s), now
 
-    def admitted(self, links: Mapping[int, LinkSpeed], now: float) -> frozenset[tuple[_Program, int]]:
+    def admitted(self, links: Mapping[int, LinkSpeed], now: float) -> frozenset[tuple[Program, int]]:
         """Each program with each of the hosts in `links` that may run it."""
         pairs = ((program, node) for program in self._uses for node in links)
         return frozenset(pair for pair in pairs if _pays(self._uses[pair[0]], pair[1], links[pair[1]], now))

@@ -8,8 +8,6 @@ the helpers count FUSE requests, link messages, intercepted calls, and the place
 so take times from a run with --no-probes.  Needs root, gcc and g++; takes about a minute.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import contextlib

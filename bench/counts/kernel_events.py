@@ -3,8 +3,6 @@
 Unlike /proc, this includes the helpers that have ended.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Reads from outside how much CPU time the helpers of a node use, and how often they wake up."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A line has three fields, separated by tabs: the kind of event, what it was, and 
 also profiles itself.  At each SIGUSR2 it writes to PROFILE what it has called since the last one.
 """
 
-from __future__ import annotations
-
 import cProfile
 import functools
 import os

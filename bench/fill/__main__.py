@@ -7,8 +7,6 @@ It measures the cost of one worker on two virtual nodes, and simulates wide clus
 simulation with a real run on virtual nodes that claim so many processors.  Needs root, two idle cores and micromamba.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from bench import rig

@@ -1,7 +1,5 @@
 """Measures on two virtual nodes what one worker costs: to move it, to place it, and to start it under dask."""
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 

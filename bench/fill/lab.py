@@ -1,7 +1,5 @@
 """Runs the pools of fill_job.py on virtual nodes.  Home has one core, and the hosts share another."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ The real balancer of each node decides on the moves.  What a move costs is given
 and share each node's processors with the workers by their priorities.  The daemons' own CPU time is left out.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

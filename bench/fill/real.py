@@ -1,7 +1,5 @@
 """Starts a pool on virtual nodes that claim many processors, and lets the daemons spread it."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 

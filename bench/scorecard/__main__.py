@@ -8,8 +8,6 @@ checkout scores that checkout. They are desks (omlab/desk.py) unless --bare is g
 micromamba. One round takes about 30 minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import shutil

@@ -1,7 +1,5 @@
 """The twenty commands of the scorecard, as a user would type them on one machine. Their programs are in programs/."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The results of the scorecard: as JSON from which it resumes, as a table and as a plot."""
 
-from __future__ import annotations
-
 import statistics
 import textwrap
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Runs an entry of the scorecard once, in a new virtual cluster, so that no run profits or suffers from another."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Works out the execve(2) call that has started a waiting process, and checks that another node can repeat it."""
 
-from __future__ import annotations
-
 import os
 import re
 import struct

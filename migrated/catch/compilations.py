@@ -1,7 +1,5 @@
 """Reads the command line of a compiler: what a run does, how much, and whether it may start in a compiler jail."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

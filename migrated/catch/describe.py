@@ -4,8 +4,6 @@ The list is closed: each kind of state that survives execve(2) is either part of
 exceptions are in `migrated.catch.waiting`, since only the process itself can ask for them.  Source: execve(2).
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import resource
@@ -90,7 +88,7 @@ def describe(pid: int) -> ProgramStart:
     """Describe the waiting process.  The caller is root.  Raises StaysHome."""
     try:
         return _describe(pid)
-    except (ProcessVanished, ProcessLookupError):
+    except ProcessVanished, ProcessLookupError:
         raise StaysHome(NotPlaced.START_ENDED()) from None
     except OSError as error:
         raise StaysHome(NotPlaced.START_UNREADABLE(error=error.strerror or str(error))) from None

@@ -1,7 +1,5 @@
 """What a host needs to know in order to start the program of a caught process.  Pure."""
 
-from __future__ import annotations
-
 import zlib
 
 import msgspec

@@ -8,8 +8,6 @@ finds the memory for an unlimited queue, and that of delayed execs is bounded by
 are only noticed have a limited queue of their own, whose overflow harms nobody.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import logging

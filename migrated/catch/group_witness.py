@@ -7,8 +7,6 @@ signals the newest member of a group first.  Unlike a proxy child, the witness n
 It dies with its parent, unless it has become the successor (`migrated.home.successor`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -18,6 +16,7 @@ from typing import Final
 from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
 from migrated.probe.status import children_of_thread
+from omprotocol import linux_calls
 from omprotocol.timeouts import scaled
 
 _END_TIMEOUT_S: Final = scaled(5.0)
@@ -68,7 +67,7 @@ class GroupWitness:
     async def end(self) -> None:
         """Like `kill`, and wait until it can be reaped."""
         with contextlib.suppress(ProcessLookupError):  # it has died with its parent
-            pidfd = os.pidfd_open(self.pid)
+            pidfd = linux_calls.pidfd_open(self.pid)
             try:
                 self.kill()
                 await asyncio.to_thread(readable, [pidfd], _END_TIMEOUT_S)

@@ -4,8 +4,6 @@
 dies, so its program never runs both here and there.  It stays in pause(2), and its signals are passed on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -30,6 +28,7 @@ from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
 from migrated.linux.procfs import pending_for_process
 from migrated.probe.status import ProcessVanished, read_profile
 from migrated.ptrace.sandboxes import is_process_confined, origin_of
+from omprotocol import linux_calls
 from omprotocol.reason import Reason
 
 log = logging.getLogger(__name__)
@@ -54,7 +53,7 @@ class HeldProcess:
         self.pid, self.node, self.is_ordered = caught.pid, caught.node, caught.is_ordered
         self.may_fork, self.is_worker = caught.may_fork, caught.is_worker
         self.profile = read_profile(caught.pid)
-        self.pidfd = os.pidfd_open(caught.pid)
+        self.pidfd = linux_calls.pidfd_open(caught.pid)
         self._caught = caught
         self._report = report
         self._traced: Traced | None = None
@@ -100,7 +99,7 @@ class HeldProcess:
                 traced.interrupt()
         except PermissionError:
             raise StaysHome(tracer_reason(self.pid)) from None
-        except (ProcessGone, ProcessVanished, OSError):
+        except ProcessGone, ProcessVanished, OSError:
             raise StaysHome(NotPlaced.START_ENDED()) from None
 
         def killed() -> None:
@@ -118,7 +117,7 @@ class HeldProcess:
         pause_s = _FIRST_POLL_S
         while time.monotonic_ns() < self._caught.deadline_ns + self._caught.extra_ns + STARVED_NS:
             if (state := waiting.wait_state(self.pid)) is None:
-                signal.pidfd_send_signal(self.pidfd, 0)
+                linux_calls.pidfd_send_signal(self.pidfd, 0)
                 await asyncio.sleep(pause_s)  # it has not had a processor yet, or has been released
                 pause_s = min(2 * pause_s, _LAST_POLL_S)
             elif state.deadline_ns != self._caught.deadline_ns:
@@ -297,7 +296,7 @@ class HeldProcess:
     def _send(self, signo: int) -> None:
         if self.pidfd >= 0:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self.pidfd, signo)
+                linux_calls.pidfd_send_signal(self.pidfd, signo)
 
     def _finish(self, outcome: FromPlacer) -> bool:
         """Report the outcome, unless one has been reported."""

@@ -1,7 +1,5 @@
 """The placer's end of its connection with the catcher.  It takes a new connection whenever the catcher restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """A timer with which the kernel kills this process, even if it is stopped or hangs in a system call."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

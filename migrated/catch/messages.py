@@ -4,8 +4,6 @@ A placer outlives the catcher, which may then be of a later release.  So tags an
 needs a default, and an unknown message is ignored.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,29 +1,26 @@
 """A SEQPACKET connection of the catcher, which carries one MessagePack record per packet and never blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
 from migrated.core.msgpack_paths import decode, encode
 
 PACKET_LIMIT_BYTES: Final = 1 << 17
-_Received = TypeVar("_Received")
 
 
-class PacketChannel(Generic[_Received]):
+class PacketChannel[Received]:
     """Owns `connection`.  A packet that `decoder` cannot read is from another release, and is ignored."""
 
     def __init__(
         self,
         connection: socket.socket,
-        decoder: msgspec.msgpack.Decoder[_Received],
-        on_message: Callable[[_Received], None],
+        decoder: msgspec.msgpack.Decoder[Received],
+        on_message: Callable[[Received], None],
         on_close: Callable[[], None],
     ) -> None:
         self._connection, self._decoder = connection, decoder
@@ -55,7 +52,7 @@ class PacketChannel(Generic[_Received]):
                 return
             try:
                 message = decode(self._buffer[:size], self._decoder)
-            except (msgspec.MsgspecError, ValueError):
+            except msgspec.MsgspecError, ValueError:
                 continue
             self._on_message(message)
 

@@ -8,8 +8,6 @@ each process needs a thread of its own.  When that thread ends, the kernel lets 
 of its death.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
@@ -31,7 +29,7 @@ def stopped_at_exec(events: ExecEvents, event: ExecEvent) -> Iterator[SeizedProc
     try:
         events.answer(event)
         process = SeizedProcess(event.tid, stops_at_exec=True)
-    except (ProcessGone, OSError):
+    except ProcessGone, OSError:
         raise StaysHome(NotPlaced.START_LATE()) from None
     finally:
         os.close(event.fd)

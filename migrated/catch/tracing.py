@@ -4,8 +4,6 @@
 an overloaded node each may need milliseconds to stop.  The tracer is a thread: the main thread for a `Traced`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

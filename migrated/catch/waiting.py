@@ -8,8 +8,6 @@ runs its program unchanged or waits with the mark, so the tracer may die at any 
 It has no signal handlers, so pause(2) never returns, and a signal acts as it would at its first instruction.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools
@@ -203,7 +201,7 @@ async def release_waiting(pid: int, deadline_ns: int) -> bool:
             traced.detach(stop.arriving)
     except PermissionError:
         return state_of(pid) in "ZX"
-    except (ProcessGone, FileNotFoundError, ProcessLookupError):
+    except ProcessGone, FileNotFoundError, ProcessLookupError:
         pass
     return True
 

@@ -4,8 +4,6 @@ A save shows it the memory of other processes, and a restart starts one for it. 
 that these would bypass.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

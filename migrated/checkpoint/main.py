@@ -9,8 +9,6 @@
 It runs as the user, and prints the lines of the control protocol: progress, and then a result or an error.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

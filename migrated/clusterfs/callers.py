@@ -1,7 +1,5 @@
 """Finds out which account of this node makes a request to /mfs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

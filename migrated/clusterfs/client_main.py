@@ -5,8 +5,6 @@ receives SIGTERM.  It also serves the /mfs of each jail.  It learns which nodes 
 from a file that the daemon updates (`ClientSpec.nodes_file`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

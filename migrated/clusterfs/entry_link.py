@@ -5,8 +5,6 @@ program follows no symbolic link.  It does enter the real mount point, but finds
 can only be looked up by its name.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """Authenticates the clients of the /mfs file server side by side, so that it forks only for nodes of the cluster."""
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

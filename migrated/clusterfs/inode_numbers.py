@@ -5,8 +5,6 @@ inodes from the branch's first ID, so requests can be routed by ID and replies n
 itself.  Branch numbers are never reused, so the inodes of a lost connection stay stale.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The client's connection to the shim of a jail whose /mfs it serves: see jail/cluster_mounts.py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -61,7 +59,7 @@ class JailLine:
 
     async def ask_for_recall(self, request: int, tid: int, node: int) -> int:
         """Wait until the thread is to repeat its call, or cannot.  Returns the errno for its request."""
-        self._asked[request] = answer = asyncio.get_running_loop().create_future()
+        answer = self._asked[request] = asyncio.Future[int]()
         try:
             self._shim.send(CHANGE.pack(request, tid, node))
             return await asyncio.wait_for(answer, _HOLD_S)

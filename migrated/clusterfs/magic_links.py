@@ -3,8 +3,6 @@
 Stateless.  Reads /proc and the guest records and, for `selected`, asks the daemon.  May block briefly.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final
@@ -54,5 +52,5 @@ def _selected(pid: int, run_dir: Path) -> int:
         asked = {"pid": pid, "cantmove": False}
         rules = control.request("process.get", asked, timeout_s=_ASK_S, paths=Paths(run_dir=run_dir))
         return int(rules.get("selected", 0))
-    except (MosixError, TypeError, ValueError):
+    except MosixError, TypeError, ValueError:
         return 0

@@ -4,8 +4,6 @@ Every pending request gets a reply, at the latest an error when the connection i
 node is gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

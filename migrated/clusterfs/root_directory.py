@@ -4,8 +4,6 @@ The kernel looks these names up again on every use.  It may cache the attributes
 path lookup needs.  Unless the mount is plain, it shows a parent directory that lists nothing: see entry_link.py.
 """
 
-from __future__ import annotations
-
 import errno
 import stat
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ The router owns the connections (branches).  It answers requests for /mfs itself
 N.  A guest changes only this node's files: see jail/cluster_mounts.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

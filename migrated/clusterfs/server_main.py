@@ -4,8 +4,6 @@ The daemon starts it with a JSON specification on standard input, unless `nomfs`
 cluster, and performs each request with no more than the rights that the requesting user has on this node.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

@@ -6,8 +6,6 @@ thread.  What the thread has on a node is that, cut down to the node's processor
 A node that has none of these CPUs allows all of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Set
 
 

@@ -3,8 +3,6 @@
 From prctl.h, fcntl.h, mman-common.h and personality.h in include/uapi/linux/ and asm-generic/, and asm/prctl.h.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

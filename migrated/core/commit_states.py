@@ -5,8 +5,6 @@ thawing the original; after it the guest owns the process until the epoch is clo
 Source: docs/dev/commit-protocol.md (presumed abort, one participant).  Pure.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from omprotocol.errors import MosixError

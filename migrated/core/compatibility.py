@@ -1,7 +1,5 @@
 """The profile that a node announces, and whether a process may move between two nodes with given profiles.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 
@@ -54,7 +52,7 @@ def decode_profile(announced: bytes) -> Profile:
     try:
         protocol = msgspec.msgpack.decode(announced, type=_Versioned).protocol
         return msgspec.msgpack.decode(announced, type=Profile) if protocol == PROTOCOL else Profile(protocol)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return Profile(0)
 
 

@@ -3,8 +3,6 @@
 Calls that cause a restore in place anyway, such as setns(2), are left out.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.syscall_table import numbers_of

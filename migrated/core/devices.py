@@ -5,8 +5,6 @@ therefore *tags* a file that is not on the device of home's root: it puts the nu
 time.  Of all attributes, that is one that the host's kernel neither changes nor acts on.
 """
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Mapping
 from dataclasses import dataclass, field

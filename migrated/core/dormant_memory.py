@@ -5,8 +5,6 @@ name has the number of the real memory, and survives forks, later moves and reco
 of a cache of nscd has a first page, which tells the C library to ask the daemon instead.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 All are MosixErrors, with one sentence that names the process, what happened and where the process is now.
 """
 
-from __future__ import annotations
-
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
 
 

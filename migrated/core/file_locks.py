@@ -3,8 +3,6 @@
 Pure: encodes and decodes datagrams.  Both ends are openMosix processes on the same node.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """The rules by which a jail's filter also intercepts each new process, thread, process group and session.  Pure."""
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

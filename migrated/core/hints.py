@@ -3,8 +3,6 @@
 Hints are only advice: false ones achieve nothing except that a process is moved a little sooner or later.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -6,8 +6,6 @@ asm-generic/socket.h, and from in.h, in6.h, tcp.h and udp.h in include/uapi/linu
 `set_options` silently skips an option that its release does not carry.  So carrying another needs a new PROTOCOL.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -4,8 +4,6 @@ Names and numbers are from do_vfs_ioctl() in fs/ioctl.c, from fs.h, fscrypt.h, f
 include/uapi/linux/, and from asm-generic/ioctls.h.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

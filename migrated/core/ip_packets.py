@@ -5,8 +5,6 @@ A frame is a 10-byte virtio_net_hdr followed by one IPv4 or IPv6 packet.  TCP an
 Sources: include/uapi/linux/virtio_net.h, RFC 791, 8200, 9293, 768, 792, 4443.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -83,7 +81,7 @@ def parse(frame: bytes) -> Packet | None:
             return None
         near, far = struct.unpack_from("!HH", frame, start)
         return Packet(protocol, source, target, near, far, frame[start + 13] if protocol == TCP else 0, start)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         return None
 
 

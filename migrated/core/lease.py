@@ -6,8 +6,6 @@ compared, on a clock that keeps running during suspend.
 Source: Gray & Cheriton, Leases (SOSP 1989).  Pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

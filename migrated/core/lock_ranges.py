@@ -1,7 +1,5 @@
 """Sets of locked bytes of a file, as sorted ranges with both ends included.  Pure."""
 
-from __future__ import annotations
-
 Ranges = list[tuple[int, int]]
 
 

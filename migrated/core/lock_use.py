@@ -1,7 +1,5 @@
 """How a process that is away uses the locks that it shares with processes at home, as a pool's worker does.  Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a shell on a desktop has beyond a shell of ssh, without being privileged or confined.  Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ Whatever is not listed as movable is refused, so a feature of a later kernel can
 Source: proc_pid_smaps(5), and show_smap_vma_flags in Linux's fs/proc/task_mmu.c.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

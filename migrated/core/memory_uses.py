@@ -1,7 +1,5 @@
 """The ways in which a system call names the memory that it uses.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

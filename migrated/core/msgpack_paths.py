@@ -5,16 +5,13 @@ contains one is prefixed with a byte that MessagePack never uses, and the raw by
 they were Latin-1.
 """
 
-from __future__ import annotations
-
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from omprotocol.nested_strings import map_strings
 from omprotocol.reason import as_text
 
-_Record = TypeVar("_Record")
 _MARK: Final = b"\xc1"
 _BINARY_TYPES: Final = (bytes, bytearray, memoryview)
 _NAME_CODEC: Final = "utf-8", "surrogateescape"
@@ -30,7 +27,7 @@ def encode(record: object) -> bytes:
         return _MARK + _encode(map_strings(plain, lambda text: text.encode(*_NAME_CODEC).decode("latin-1")))
 
 
-def decode(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
+def decode[Record](data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Record]) -> Record:
     """Decode the result of `encode` into the record type of `decoder`.
 
     Raises msgspec.MsgspecError, ValueError, RecursionError.
@@ -38,5 +35,5 @@ def decode(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[_Record]) 
     if data[:1] != _MARK:
         return decoder.decode(data)
     plain = map_strings(msgspec.msgpack.decode(data[1:]), lambda text: text.encode("latin-1").decode(*_NAME_CODEC))
-    record: _Record = msgspec.convert(plain, decoder.type, builtin_types=_BINARY_TYPES)
+    record: Record = msgspec.convert(plain, decoder.type, builtin_types=_BINARY_TYPES)
     return record

@@ -4,8 +4,6 @@ A process that is away asks home's daemon through its socket.  nscd and sssd als
 which cannot follow it.  Their clients use the socket whenever they cannot use the cache, and get the same answers.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """The system calls that use the offset of an open file, and the mark of an offset that has stayed at home.  Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.syscall_table import numbers_of

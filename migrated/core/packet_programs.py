@@ -3,8 +3,6 @@
 Source: Documentation/bpf/standardization/instruction-set.rst of Linux.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Sets of pages, as lists of runs: address ranges in ascending order that do not overlap.  Pure."""
 
-from __future__ import annotations
-
 import itertools
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """When pre-copy is worth it, and when its rounds end.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ Neither is visible from outside; docs/dev/processors.md says what follows from t
 Source: Intel SDM volume 2A (CPUID) and volume 1, chapter 13 (XSAVE); AMD APM volume 3, appendix E.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple

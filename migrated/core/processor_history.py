@@ -1,7 +1,5 @@
 """The processors on which a process tree has run, and where to go with an instruction that one of them lacks.  Pure."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """Why a process is recalled to its home node, and what happens if it cannot return.  Pure."""
 
-from __future__ import annotations
-
 import enum
 import errno
 from typing import Final, NamedTuple

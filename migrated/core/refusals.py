@@ -1,7 +1,5 @@
 """Puts reasons against a move together for a message: those of a child, several in one line, and the advice.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from migrated.core.reasons.staying import EXPLAINING, LASTING

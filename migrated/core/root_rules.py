@@ -4,8 +4,6 @@ Its jail has no private uid, so it would then belong to the host's account with 
 their uid, and their calls are not intercepted: posix_spawn(3) makes one for each command of make(1).
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

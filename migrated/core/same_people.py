@@ -3,8 +3,6 @@
 Any other ordinary user of another node is a stranger here, since a uid and a name prove nothing between two machines.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """Keeps the job-control stops of a deputy and its body in step.  Either one may be stopped first.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 _SIGCONT, _SIGSTOP, _SIGTSTP = 18, 19, 20  # as on x86-64

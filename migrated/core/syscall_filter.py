@@ -8,8 +8,6 @@ The filter is installed before CRIU starts, so CRIU's calls pass through it too.
 offset of the hooks' `syscall` instruction, because a signal handler inherits the register that holds it.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """The terms in which `syscall_table` says what happens to a guest's system call, and their evaluation.  Pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ madvise, or a kind of socket, that it does not name.  `syscall_filter` compiles 
 Numbers are from the kernel's arch/x86/entry/syscalls/syscall_64.tbl and include/uapi/.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -7,8 +7,6 @@ system call.
 Source: vdso(7), elf(5); the mark is struct vdso_mark of CRIU.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import struct

@@ -3,8 +3,6 @@
 Numbers from arch/x86/entry/syscalls/syscall_64.tbl, the register layout from struct user_regs_struct.
 """
 
-from __future__ import annotations
-
 import ctypes
 from enum import IntEnum
 

@@ -7,8 +7,6 @@ Source: Intel SDM volume 1, chapter 13; arch/x86/include/asm/user.h;
 check_xstate_in_sigframe in arch/x86/kernel/fpu/signal.c.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

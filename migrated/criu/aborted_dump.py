@@ -9,8 +9,6 @@ Source: sigchld_handler in CRIU's criu/parasite-syscall.c, parasite_trap and tas
 parasite_daemon in compel/plugins/std/infect.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -27,6 +25,7 @@ from migrated.linux.poll import readable
 from migrated.linux.procfs import status_field
 from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.parasite_pages import remove_parasites
+from omprotocol import linux_calls
 from omprotocol.timeouts import scaled
 
 _CLEANUP_TIMEOUT_S = scaled(2.0)
@@ -65,7 +64,7 @@ def channels_kept_open(criu: int, stopped: Sequence[int] = ()) -> Iterator[None]
     """
     with contextlib.ExitStack() as kept:
         command_sockets = []
-        kept.callback(os.close, pidfd := os.pidfd_open(criu))
+        kept.callback(os.close, pidfd := linux_calls.pidfd_open(criu))
         for fd in _channels(criu):
             if not stat.S_ISSOCK(os.fstat(fd).st_mode):
                 kept.callback(os.close, fd)

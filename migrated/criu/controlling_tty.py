@@ -6,8 +6,6 @@ other session leaders in the tree the extra ioctl fails harmlessly.
 Sources: restore_sid in criu/cr-restore.c; sysdeps/unix/syscall-template.S of the GNU C library; ioctl_tty(2).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -9,8 +9,6 @@ images directory.  CRIU's page server protocol has replies, so relay both direct
 waits on the socket for page requests instead.  None is sent, and the dump ends when the far end is closed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

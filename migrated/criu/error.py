@@ -6,8 +6,6 @@ Some obstacles are known only from these lines: a blocked and pending SIGTRAP, a
 has exited, and a process that cannot map another 100 kB or so.
 """
 
-from __future__ import annotations
-
 import errno as errno_names
 import os
 import re

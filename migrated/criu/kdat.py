@@ -6,8 +6,6 @@ of CRIU uses that path, and replaces the cache of another build. So ours is mark
 other is rebuilt, as is one from before the last boot or the CRIU binary. Blocks for up to a second.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 
@@ -76,7 +74,7 @@ def _probe(place: CriuInstallation) -> bytes:
 
 
 def _probe_in_namespace(place: CriuInstallation, writer: int) -> None:
-    syscalls.unshare(syscalls.CLONE_NEWNS)
+    os.unshare(os.CLONE_NEWNS)
     syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
     syscalls.mount("tmpfs", "/run", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "size=1m,mode=755")
     child = os.fork()

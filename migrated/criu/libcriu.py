@@ -5,8 +5,6 @@ Only one request at a time: libcriu keeps process-global state and blocks.  It i
 The library is loaded by absolute path, once per process.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import os

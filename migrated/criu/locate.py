@@ -6,8 +6,6 @@ is searched for in the usual places.  The resulting paths are absolute, so the l
 `criu --version`.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re
@@ -112,7 +110,7 @@ def _version_of(binary: Path) -> tuple[int, ...]:
         run = subprocess.run(
             [str(binary), "--version"], capture_output=True, timeout=scaled(30), check=False, text=True
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ()
     found = re.search(r"Version:\s*(\d+(?:\.\d+)*)", run.stdout)
     return tuple(int(part) for part in found.group(1).split(".")) if found else ()

@@ -5,8 +5,6 @@ tmpfs) while the other images arrive separately. libcriu has no call for it, so 
 exits when the dump is complete, and with an error when the stream ends early.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 

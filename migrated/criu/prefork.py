@@ -5,8 +5,6 @@ time is better spent before the target process is frozen.  The helper has its ow
 descriptors except those sent with the request.  Without a request it exits when the parent closes its socket or dies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

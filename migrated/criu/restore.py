@@ -10,8 +10,6 @@ Driver to caller, JSON datagrams: {"at":"gate","pid":n,"helpers":[worker, driver
 {"at":"failed","ret":n,"errno":n,"function":s}.  Caller to driver: GO or REFUSE, once.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import json

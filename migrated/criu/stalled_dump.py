@@ -6,8 +6,6 @@ command.  The parasite then restores that thread when its socket closes.
 Source: compel_execute_syscall and parasite_run in CRIU's compel/src/lib/infect.c.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -96,7 +94,7 @@ def survives_end_of_criu(pid: int) -> bool:
                     return False
             elif int(status_field(tid, "SigBlk"), 16) & _BLOCKED_BY_CRIU == _BLOCKED_BY_CRIU:
                 return False
-    except (ProcessGone, FileNotFoundError, ProcessLookupError):
+    except ProcessGone, FileNotFoundError, ProcessLookupError:
         return state_of(pid) in "ZX"
     return True
 

@@ -5,8 +5,6 @@ configuration files.  Options for which libcriu has no setter go on its command 
 unless the request overrides them (setup_opts_from_req in criu/cr-service.c).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -24,8 +24,6 @@ All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's c
 criu/sk-inet.c and criu/files-reg.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno
@@ -54,6 +52,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.maps import SMAPS, smaps_entries
 from migrated.probe.sockets.state import CLOSED, copy_socket, is_of_other_namespace, is_tcp_or_udp
 from migrated.ptrace.fd_state import read_limits
+from omprotocol import linux_calls
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP, _SYS_IOCTL = 317, 302, 101, 231, 16
 _DETACH, _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 17, 0x4200, 0x420C, 1 << 21
@@ -329,7 +328,7 @@ def _open_without_mappings(listener: int, call: InterceptedCall, omissions: _Omi
     if read_path_argument(call.tid, call.words[1]) != SMAPS.encode():
         return False
     pid = int(os.path.basename(os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}")))
-    with open(os.memfd_create(SMAPS), "wb") as copy:
+    with open(linux_calls.memfd_create(SMAPS), "wb") as copy:
         for entry in smaps_entries(pid):
             if (start := int(entry[: entry.index(b"-")], 16)) in omissions.shortened.get(pid, ()):
                 copy.write(b"%x-%x%s" % (start, start + PAGE_BYTES, entry[entry.index(b" ") :]))

@@ -3,8 +3,6 @@
 The checks run before a guest shim is started, and therefore before the process is frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Annotated, Any

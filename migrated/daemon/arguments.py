@@ -1,7 +1,5 @@
 """Validates the PIDs and node numbers that users pass in requests."""
 
-from __future__ import annotations
-
 from migrated.probe.relatives import PROXY_CHILD_NAME, in_vfork
 from migrated.probe.status import ProcessStatus, read_facts
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError

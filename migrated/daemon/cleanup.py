@@ -4,8 +4,6 @@ An outcome file (`ID.fate`) records whether a guest ever ran.  The death of a gu
 but frozen processes die only when their cgroup is thawed.  All functions block and are idempotent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

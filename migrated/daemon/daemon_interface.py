@@ -1,7 +1,5 @@
 """The interface through which the migration service uses its daemon."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from migrated.catch.description import JobOwner

@@ -4,8 +4,6 @@ Root's jobs keep their uid.  So do those of declared accounts on a node that can
 block on the name service.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Collection

@@ -3,8 +3,6 @@
 The list of processes away is rebuilt at every start from the journal and the shims.  Recovery runs in a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -169,7 +167,7 @@ class HomeShims:
         """Whether a guest that has lost its link should keep waiting for its home shim.  True when in doubt."""
         try:
             return migration_id in (await self.status(pid)).migrations
-        except (MosixError, TimeoutError, OSError, ValueError, msgspec.ValidationError):
+        except MosixError, TimeoutError, OSError, ValueError, msgspec.ValidationError:
             return not is_free(self._work_dir(pid))
 
     async def start(self, facts: ProcessStatus) -> None:

@@ -1,7 +1,5 @@
 """The daemon as a host: accepts offers, starts guest shims, and cleans up after them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -152,5 +150,5 @@ async def _end_if_stopped(directory: Path) -> None:
             if stopped_s > STALL_S:
                 _log.warning("guest.shim_stuck", extra={"migration": directory.name})
                 os.kill(guest.shim_pid, signal.SIGKILL)
-        except (UnreadableRecord, ProcessLookupError):
+        except UnreadableRecord, ProcessLookupError:
             return

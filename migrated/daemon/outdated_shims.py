@@ -3,8 +3,6 @@
 Such a shim keeps its connections and restores them after an outage, but must not be given a new host.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Final

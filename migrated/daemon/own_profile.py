@@ -1,7 +1,5 @@
 """Determines this node's profile: its CRIU version, its processor, and any problem that prevents migration."""
 
-from __future__ import annotations
-
 import os
 import textwrap
 

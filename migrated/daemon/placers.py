@@ -3,15 +3,12 @@
 A placer starts programs on other nodes without the daemon, which reads its list of jobs from the run directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -41,7 +38,6 @@ _log = logging.getLogger(__name__)
 MAX_OWNERS = 64
 _LINK_TIMEOUT_S = scaled(60.0)
 _STATUS_TIMEOUT_S = scaled(5.0)
-_Result = TypeVar("_Result")
 
 
 class Placers:
@@ -167,7 +163,9 @@ class Placers:
                 shutil.rmtree(directory, ignore_errors=True)
         self._on_exit()
 
-    async def _ask(self, directory: Path, request: PlacerRequest, result: type[_Result], timeout_s: float) -> _Result:
+    async def _ask[Result](
+        self, directory: Path, request: PlacerRequest, result: type[Result], timeout_s: float
+    ) -> Result:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 if (answer := await send_request(directory, request, result)) is None:

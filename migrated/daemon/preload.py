@@ -5,8 +5,6 @@ seccomp filter, fills msgspec's type caches, and runs hot code until the interpr
 only read these pages and keep sharing them with the zygote.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

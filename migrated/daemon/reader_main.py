@@ -4,8 +4,6 @@ Its specification is the path of a file in the daemon's memory, which holds a pi
 result, or MosixError, and exits.  The daemon may kill it at any moment (`omdiscd.io.readers`).
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

@@ -5,8 +5,6 @@ guarantees that the old shim's helpers are dead and that no new shim starts.  It
 for a CRIU that is still attached to the process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -23,6 +21,7 @@ from migrated.home.journal import Ending, Journal, Record
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -99,7 +98,7 @@ def _kill_descendants(members: dict[int, int], boot: str) -> None:
         pidfd = _open_pidfd(pid, start_ticks, boot)
         if pidfd is not None:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+                linux_calls.pidfd_send_signal(pidfd, signal.SIGKILL)
             os.close(pidfd)
 
 
@@ -108,7 +107,7 @@ def _open_pidfd(pid: int, start_ticks: int, boot: str) -> int | None:
     if boot != boot_id():
         return None
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = linux_calls.pidfd_open(pid)
     except ProcessLookupError:
         return None
     with contextlib.suppress(ProcessVanished):
@@ -154,9 +153,9 @@ def _terminate(record: Record, pidfd: int, ending: Ending) -> str:
                 channel.die(ending.status)
         finally:
             channel.close()
-    except (MosixError, OSError, ValueError):
+    except MosixError, OSError, ValueError:
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            linux_calls.pidfd_send_signal(pidfd, signal.SIGKILL)
         _release(record)
         return "its body was lost; it was ended with SIGKILL"
     return "it was ended as its body had ended"

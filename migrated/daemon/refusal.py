@@ -5,8 +5,6 @@ a move that was explicitly requested.  It changes nothing.  If the cause has dis
 is given.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterator, Sequence

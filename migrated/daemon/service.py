@@ -4,8 +4,6 @@ The service performs no move itself; the process's home shim or placer does, and
 daemon's event loop.  See docs/dev/requests.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable

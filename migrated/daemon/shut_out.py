@@ -1,7 +1,5 @@
 """Cuts off the jobs that involve a machine which has been shut out: its guests here, and our processes there."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

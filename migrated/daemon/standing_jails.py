@@ -6,8 +6,6 @@ without a daemon takes no jobs, as it takes no other guests.
 The gates are polled every 0.2 s, and up to five times less often under a quota of half a processor or less.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -5,8 +5,6 @@ specified time, on SIGTERM, or when the daemon has ended.  If it is killed, the 
 shim's record.  It holds the process's lock, since a move and a suspension would each thaw what the other has frozen.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -23,6 +21,7 @@ from migrated.linux.process_title import set_title
 from migrated.probe.status import read_facts
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
+from omprotocol import linux_calls
 
 _LOCK_TIMEOUT_S = 1.0
 """The shim of a move that has just failed may still be exiting."""
@@ -46,13 +45,13 @@ def main() -> int:
     signalled, wake_up = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(wake_up)
     signal.signal(signal.SIGTERM, lambda _number, _frame: None)
-    daemon, record = os.pidfd_open(spec.daemon_pid), Path(spec.record)
+    daemon, record = linux_calls.pidfd_open(spec.daemon_pid), Path(spec.record)
     with contextlib.ExitStack() as undo:
         undo.callback(ProcessLock.take(Path(spec.lock_dir), spec.pid, _LOCK_TIMEOUT_S).release)
         if read_facts(spec.pid).start_ticks != spec.start_ticks:
             raise ProcessGone(spec.pid)
         try:
-            process = os.pidfd_open(spec.pid)
+            process = linux_calls.pidfd_open(spec.pid)
         except ProcessLookupError:
             raise ProcessGone(spec.pid) from None
         freezer = Freezer.create(spec.pid, f"hold{spec.pid}")

@@ -3,8 +3,6 @@
 The shim resumes its process as soon as the daemon dies.  If the shim is killed, this module resumes the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -9,8 +9,6 @@ and the shims keep running.  Shims have a higher priority than users' jobs, beca
 its process frozen longer.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

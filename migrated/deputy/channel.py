@@ -4,8 +4,6 @@ The deputy holds both ends, so the channel can be opened at any time, even by a 
 user can write to it, so every message is checked and malformed ones are dropped. Sending and receiving never block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -21,6 +19,7 @@ from migrated.deputy.outbox import take_unsent
 from migrated.linux.poll import readable
 from migrated.probe.status import state_of
 from migrated.ptrace.tracee import raw_syscall
+from omprotocol import linux_calls
 from omprotocol.timeouts import scaled
 
 _SYS_PIDFD_GETFD = 438
@@ -85,7 +84,7 @@ class DeputyChannel:
     def open(cls, pid: int, deputy: Deputy) -> DeputyChannel:
         """Copy the shim's end of the channel out of the deputy. Raises ProcessGone, OSError (EBADF: not a deputy)."""
         try:
-            pidfd = os.pidfd_open(pid)
+            pidfd = linux_calls.pidfd_open(pid)
         except ProcessLookupError as error:
             raise ProcessGone(pid) from error
         try:
@@ -126,7 +125,7 @@ class DeputyChannel:
         for _ in range(_BATCH):
             try:
                 message = self._socket.recv(4096, socket.MSG_DONTWAIT)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except ConnectionResetError:  # it was killed with a command unread
                 message = b""

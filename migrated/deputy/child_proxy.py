@@ -5,8 +5,6 @@ process group. It therefore gets a child in the same group, with no memory or fi
 the shim keeps it stopped with ptrace and dequeues its signals.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -5,8 +5,6 @@ overwritten, and `show_own_arguments` points the kernel back at them. Source: PR
 privilege.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 

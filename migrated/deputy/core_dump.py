@@ -6,8 +6,6 @@ core_pattern names a program or a directory, that core would pass for the real o
 core(5).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

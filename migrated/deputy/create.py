@@ -4,8 +4,6 @@ Every step before the memory is dropped registers how to undo it, so a failure l
 dropping has begun there is no way back, and only ProcessGone is raised.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

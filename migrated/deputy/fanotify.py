@@ -4,8 +4,6 @@ With OPEN_PERM the opener sleeps until `allow` is called or the group is closed,
 fatal signal ends that sleep.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

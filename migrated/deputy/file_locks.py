@@ -1,7 +1,5 @@
 """Read the file locks of a process, and take or release locks in a deputy on behalf of its body."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

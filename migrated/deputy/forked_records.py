@@ -3,8 +3,6 @@
 They are too short-lived for the journal.  The daemon needs them only while the machine is up.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
@@ -20,6 +18,6 @@ def read_forked(work_dir: Path) -> dict[int, int]:
     """PID -> start time in ticks, for each recorded deputy."""
     try:
         names = [name.split("-") for name in os.listdir(work_dir) if name.startswith(_PREFIX)]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     return {int(pid): int(start_ticks) for _, pid, start_ticks in names}

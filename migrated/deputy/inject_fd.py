@@ -1,7 +1,5 @@
 """Inject a descriptor of the calling process into a deputy that is stopped by ptrace."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import socket

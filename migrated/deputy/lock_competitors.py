@@ -4,8 +4,6 @@ The kernel cannot transfer a lock.  So for that moment those that have the file 
 do not notice, and those that open it wait.  If the shim dies, the kernel lets both go on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

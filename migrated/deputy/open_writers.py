@@ -5,8 +5,6 @@ to it.  So a move must neither close such a description nor make another.  It go
 from there to the next one, and to the returning process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -3,8 +3,6 @@
 A deputy holds one for a moment whenever it forwards, and for as long as its channel is full.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from typing import Final

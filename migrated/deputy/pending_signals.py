@@ -5,8 +5,6 @@ forwards it. This filter drops that duplicate. It also drops signals from timers
 since the body has its own copies of the timers.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ had an effect at home; after that the original must never resume from its old st
 shim, but not a reboot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import mmap

@@ -1,11 +1,8 @@
 """Inject system calls into a deputy to mirror its body: close descriptors, reap a child, set the foreground group."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
@@ -14,8 +11,6 @@ from migrated.probe.maps import read_stat
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
 from omprotocol.errors import MosixError
-
-_Result = TypeVar("_Result")
 
 
 def close_descriptors(pid: int, deputy: Deputy, numbers: Iterable[int]) -> None:
@@ -46,7 +41,7 @@ def give_foreground(pid: int, deputy: Deputy, number: int, group: int) -> None:
     _try_in_deputy(pid, deputy, lambda tracee: set_foreground(tracee, number, group))
 
 
-def run_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], _Result]) -> _Result:
+def run_in_deputy[Result](pid: int, deputy: Deputy, action: Callable[[Tracee], Result]) -> Result:
     """Stop and prepare the deputy, call `action` to inject system calls, and let the deputy continue.
 
     Blocks for about a millisecond. Raises ProcessGone, TimeoutError, OSError (it has another tracer), and whatever

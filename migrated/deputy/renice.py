@@ -4,15 +4,12 @@ No event announces such a change, so home polls the deputies whenever it grants 
 waits for its end, and is then sent to whichever body runs, or is kept by the return.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
 import resource
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
-from typing import TypeVar
 
 from migrated.core.affinity import granted
 from migrated.core.errors import ProcessGone
@@ -30,7 +27,6 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 _LIMITS_TIMEOUT_S = scaled(1.0)
 _SIGN = 1 << 63
-_Value = TypeVar("_Value")
 
 
 class SettingsWatch:
@@ -105,14 +101,14 @@ def apply_settings(bodies: Mapping[int, int], changes: Mapping[int, SchedulerSet
         try:
             if pid in bodies:
                 _apply(bodies[pid], settings)
-        except (ProcessGone, ProcessLookupError, FileNotFoundError):
+        except ProcessGone, ProcessLookupError, FileNotFoundError:
             continue  # it has ended here, and home will hear of it
         except OSError as error:
             _log.warning("guest.not_steered", extra={"pid": pid, "why": error.strerror})
 
 
 def _changed(before: SchedulerSettings, now: SchedulerSettings) -> SchedulerSettings:
-    def differing(old: Mapping[int, _Value], new: Mapping[int, _Value]) -> dict[int, _Value]:
+    def differing[Value](old: Mapping[int, Value], new: Mapping[int, Value]) -> dict[int, Value]:
         return {key: value for key, value in new.items() if old.get(key, value) != value}
 
     nice = None if now.nice == before.nice else now.nice

@@ -3,8 +3,6 @@
 The deputy still has all that the call passes on, except for its signal mask and its action for SIGCHLD.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import struct

@@ -5,8 +5,6 @@ traced. Calls injected into the parent then consume the extra SIGCHLD, and the w
 collected it. All threads passed to this module must be prepared. Source: "Group-stop" in ptrace(2), waitid(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -5,8 +5,6 @@ description keeps its locks as long as any descriptor refers to it, so duplicate
 Only a record lock that the process must own again has to be retaken, which `take_over` does without a gap.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -22,6 +20,7 @@ from migrated.deputy.file_locks import read_file_locks, set_lock
 from migrated.images.open_files import DumpedFile
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.ptrace.tracee import Tracee
+from omprotocol import linux_calls
 
 _MIDDLE: Final = 1 << 62
 """An offset beyond the data of any file.  Every lock that extends to the end of a file covers it."""
@@ -54,7 +53,7 @@ def copy_taken_locks(
     Returns None, and leaves nothing open, if a lock cannot be matched to exactly one open file of the body.
     """
     taken: list[TakenLock] = []
-    pidfd = os.pidfd_open(server)
+    pidfd = linux_calls.pidfd_open(server)
     try:
         for held in read_file_locks(server):
             if held.fd in holders:

@@ -1,7 +1,5 @@
 """Writes a notice to the controlling terminal of a process, even if all its descriptors are redirected."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import Final

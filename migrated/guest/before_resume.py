@@ -1,7 +1,5 @@
 """Restores the state that no CRIU image holds, by injecting system calls into the tree before it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from migrated.core.x86 import Call

@@ -4,8 +4,6 @@ Where the body comes from is the business of a `BodyMaker`: CRIU's restore (rest
 (standing/fork.py).  Nothing here lets it run; see commit.py.
 """
 
-from __future__ import annotations
-
 import abc
 
 from migrated.guest.state import GuestState

@@ -3,8 +3,6 @@
 A host never starts a body on its own.  See docs/dev/commit-protocol.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Coroutine

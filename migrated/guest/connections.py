@@ -4,8 +4,6 @@ When a connection breaks, the host waits for home to reconnect, unless home has 
 can confirm that.  While it does not answer, the guest waits for up to its grace time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

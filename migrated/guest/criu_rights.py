@@ -4,8 +4,6 @@ It forces the size of socket buffers.  It also mounts a /proc of its own, and ge
 Sources: sk_setbufs in criu/sockets.c, mount_proc in criu/cr-restore.c.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Final

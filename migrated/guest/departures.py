@@ -1,7 +1,5 @@
 """Stops a running guest for a move or a dump, and lets it run again unless its lease has lapsed."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Tracks a guest's descendants on the host, and reports their stops and exits to home, which keeps their deputies."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -17,6 +15,7 @@ from migrated.probe.idle_watch import IdleWatch
 from migrated.probe.maps import read_status
 from migrated.probe.status import state_of
 from migrated.wire.messages import REMOTE_CHILDREN, ChildForked, DescendantGone, DescendantStopped, Message, Signal
+from omprotocol import linux_calls
 
 _FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC
 _POLL_S = 0.1
@@ -49,7 +48,7 @@ class GuestDescendants:
     def add(self, pid: int, host_pid: int) -> bool:
         """Start tracking a descendant that runs.  Returns False if it has been reaped."""
         try:
-            self._pidfds[pid] = os.pidfd_open(host_pid)
+            self._pidfds[pid] = linux_calls.pidfd_open(host_pid)
         except OSError:
             return False
         self.host_pids[pid], self._reported_stopped[pid] = host_pid, False
@@ -139,7 +138,7 @@ class GuestDescendants:
 
 def _is_gone(pidfd: int) -> bool:
     try:
-        signal.pidfd_send_signal(pidfd, 0)
+        linux_calls.pidfd_send_signal(pidfd, 0)
     except ProcessLookupError:
         return True
     return False

@@ -4,8 +4,6 @@ Leases are urgent, for example: otherwise a body whose dump takes longer than le
 although both nodes are well.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable

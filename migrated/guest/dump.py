@@ -1,7 +1,5 @@
 """Dumps a guest by CRIU inside its jail, and writes the images and pages to a sink.  The body is not harmed."""
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib

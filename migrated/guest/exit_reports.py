@@ -1,7 +1,5 @@
 """Reports the body's stops and exit to home, always after the output that preceded them."""
 
-from __future__ import annotations
-
 import logging
 import signal
 

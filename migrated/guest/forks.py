@@ -5,8 +5,6 @@ the tree's forks and new threads take turns.  A new process group or session is 
 home cannot do in this way causes a recall.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -86,7 +84,7 @@ class GuestForks(GuestSide):
             call = self._waiting.popleft()
             try:
                 self._begin(call)
-            except (ProcessGone, OSError, OverflowError, struct.error):  # the kernel reports a bad address
+            except ProcessGone, OSError, OverflowError, struct.error:  # the kernel reports a bad address
                 answer(self._listener, call, None)
 
     def _begin(self, call: InterceptedCall) -> None:

@@ -1,7 +1,5 @@
 """Freezes a guest's tree at a moment when it can move."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

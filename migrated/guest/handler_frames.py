@@ -4,8 +4,6 @@ Other moves wait for such a handler (survey/signal_frames.py), but this one may 
 counts only if the thread has exactly the signal mask with which one of the process's handlers would have begun there.
 """
 
-from __future__ import annotations
-
 import signal
 import struct
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The counter from which a jail's new processes and threads get their ids.  Only a process of the jail can use it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

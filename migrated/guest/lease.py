@@ -4,8 +4,6 @@ It runs as a separate task, so that a blocked link cannot keep a body running.  
 everything that waits for home, and with that the guest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

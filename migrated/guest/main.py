@@ -5,8 +5,6 @@ Then it receives any rounds of pre-copy, forks the jail's init, the page receive
 guest until that is gone.  The outcome stays in the run directory, where the daemon reads it for home's `guest-fate`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

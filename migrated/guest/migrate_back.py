@@ -3,8 +3,6 @@
 The processes are held by ptrace from `take` until `release` (they resume here) or `kill` (they now run at home).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,12 +1,10 @@
 """The link during an arrival: receives home's orders and images, sends heartbeats, and notices a hang-up."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from migrated.probe.progress import Gauge
 from migrated.wire.link import LinkLost, ReservationCancelled
@@ -14,10 +12,9 @@ from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BadMessage, ImageFiles, LeaseRequest, Message, Prepare, Refuse
 
 HEARTBEAT_S = 1.0
-_Order = TypeVar("_Order", Prepare, ImageFiles)
 
 
-async def next_order(link: MessageLink, kind: type[_Order], images: Path) -> _Order:
+async def next_order[Order: (Prepare, ImageFiles)](link: MessageLink, kind: type[Order], images: Path) -> Order:
     """Receive home's next order, which must be a `kind`.  Images that arrive meanwhile are written to `images`.
 
     Raises LinkLost, and what `write_images` raises.

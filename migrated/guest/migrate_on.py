@@ -1,7 +1,5 @@
 """Migrate on, on the old host: the sinks that send a dump's pages to the next host, and its images to home."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

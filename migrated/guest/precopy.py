@@ -1,7 +1,5 @@
 """Pre-copy, on a host: sends the guest's memory in rounds, to the next host or home, while the guest runs."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -3,8 +3,6 @@
 Changes nothing, but accesses the guest's file system and so may block.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Builds the message by which a guest shim asks home for a recall."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Final

@@ -10,8 +10,6 @@ has locks of the kernel, for which the threads of other placed jobs and of the s
 meanwhile.  So `repeat_held` has each call start over every few seconds, and at once when a move is delayed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -290,5 +288,5 @@ class GuestRecalls:
 def _cause_if_any(causes: RecallCauses, call: InterceptedCall) -> RecallWanted | None:
     try:
         return causes.request_for(call)
-    except (OSError, ValueError, OverflowError, ProcessGone):
+    except OSError, ValueError, OverflowError, ProcessGone:
         return None  # a bad argument, which the kernel reports itself

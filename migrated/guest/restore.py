@@ -1,7 +1,5 @@
 """Makes a body by CRIU's restore, from the images that home sends and the memory that the last node sends."""
 
-from __future__ import annotations
-
 import asyncio
 
 from migrated.core.reasons.staying import Why

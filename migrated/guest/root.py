@@ -5,8 +5,6 @@ after the lease plus the grace time, or within seconds if the body is killed.  F
 never killed, because one of its threads may itself be waiting for a page from home.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Finds the files of home that a guest has mapped shared, or is about to.  Accesses its file system, so may block."""
 
-from __future__ import annotations
-
 import os
 import stat
 

@@ -4,8 +4,6 @@ It owns the jail, the host's ends of the relays and the lease, and takes the gue
 (body.py), home commits and the body starts (commit.py), and the running guest is served (supervise.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Reads the memory of an arriving guest's sibling, so that the pages which both have inherited need not be sent."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Sequence

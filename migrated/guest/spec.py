@@ -3,8 +3,6 @@
 Home supplies only facts such as IDs and names.  Directories, mounts and what a guest may use are this node's policy.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

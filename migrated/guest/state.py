@@ -1,7 +1,5 @@
 """The state of a guest shim.  Implements `Guest` of the resource interface; see there for its members."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Iterable

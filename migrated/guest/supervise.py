@@ -1,7 +1,5 @@
 """Serves a running guest, however its body was made: reports its events, and obeys home's orders."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

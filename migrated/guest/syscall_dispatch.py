@@ -5,8 +5,6 @@ cannot be stopped, and a repeated call could send a signal twice.  Calls held fo
 restarted when the jail freezes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -191,7 +189,7 @@ class GuestCalls:
                 return
             if not (call.number == PTRACE and tracing is not None and tracing.make_way(self._listener, call)):
                 self.recalls.take(self._listener, call)
-        except (ProcessGone, ProcessLookupError):
+        except ProcessGone, ProcessLookupError:
             answer(self._listener, call, None)
 
 

@@ -1,7 +1,5 @@
 """What a body uses on its host, for `mps` and the balancer at home."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

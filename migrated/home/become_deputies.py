@@ -1,7 +1,5 @@
 """The last step of leaving home: the body runs, and the frozen originals become its deputies."""
 
-from __future__ import annotations
-
 from migrated.core.commit_states import State
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy, make_deputies

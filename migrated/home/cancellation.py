@@ -4,15 +4,11 @@ A move is never cancelled as a task.  It checks between its steps and during its
 after any other failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from omprotocol.errors import MosixError
-
-_Result = TypeVar("_Result")
 
 
 class Cancellation:
@@ -35,7 +31,7 @@ class Cancellation:
         if self._requested.is_set():
             raise MosixError("cancelled", f"The move was called off; process {self._pid} goes on where it was.", 255)
 
-    async def during(self, work: Coroutine[Any, Any, _Result]) -> _Result:
+    async def during[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Await `work`.  If the move is called off first, cancel it and raise like `check`."""
         doing, requested = asyncio.create_task(work), asyncio.create_task(self._requested.wait())
         try:

@@ -5,8 +5,6 @@ runs, the commit is in doubt.  Home then closes the epoch, so that the new body 
 to the previous copy only if it has had none.  See docs/dev/commit-protocol.md.
 """
 
-from __future__ import annotations
-
 from migrated.core.commit_states import State
 from migrated.core.lease import certain_after_s
 from migrated.home.dispatch import HomeDispatcher

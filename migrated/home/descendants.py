@@ -5,8 +5,6 @@ body has been reaped on the host, its deputy is killed; when a deputy is killed,
 decided for the root alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -30,6 +28,7 @@ from migrated.linux.poll import readable
 from migrated.probe.status import ProcessVanished, parent_of, read_facts, state_of
 from migrated.probe.tree import Survey
 from migrated.wire.messages import Message, Signal
+from omprotocol import linux_calls
 
 _RECENT_STOP_S = 0.5
 _END_S = 0.5
@@ -98,7 +97,9 @@ class Descendants:
         try:
             for one in found.members:
                 pid = one.facts.pid
-                taken.members[pid] = Descendant(pid, one.facts.start_ticks, os.pidfd_open(pid), locks.hand_over(pid))
+                taken.members[pid] = Descendant(
+                    pid, one.facts.start_ticks, linux_calls.pidfd_open(pid), locks.hand_over(pid)
+                )
             taken.zombies = {pid: read_facts(pid).ppid for pid in found.zombies}
         except BaseException:
             taken.close()
@@ -129,8 +130,8 @@ class Descendants:
         """Serve a new deputy like the others.  Raises OSError, MosixError, and has killed it then."""
         pid, record = deputy.pid, record_path(work_dir, deputy.pid, deputy.start_ticks)
         with contextlib.ExitStack() as undo:
-            undo.callback(os.close, pidfd := os.pidfd_open(pid))
-            undo.callback(signal.pidfd_send_signal, pidfd, signal.SIGKILL)
+            undo.callback(os.close, pidfd := linux_calls.pidfd_open(pid))
+            undo.callback(linux_calls.pidfd_send_signal, pidfd, signal.SIGKILL)
             undo.callback((channel := DeputyChannel.open(pid, deputy)).close)
             undo.callback((lock := ProcessLock.take(work_dir.parent / str(pid), pid)).release)
             self.note_group(pid)
@@ -341,4 +342,4 @@ def _unwatch(one: Descendant) -> None:
 
 def _send(one: Descendant, signo: int) -> None:
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(one.pidfd, signo)
+        linux_calls.pidfd_send_signal(one.pidfd, signo)

@@ -4,8 +4,6 @@ Relay data, lease requests and the body's events are handled at once, in order. 
 step of a move and waits in a short queue; when that is full, TCP slows the sender down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -14,7 +12,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from migrated.core.commit_states import State
 from migrated.core.lease import renew_after_s
@@ -57,7 +55,6 @@ RESUME_S = scaled(3.0)
 """How long a host that has stalled may take to resume the body."""
 _POLL_S, _FORK_RETRY_S = 0.05, 0.005
 _BODY_EVENTS = get_args(BodyEvent)
-_Answer = TypeVar("_Answer", bound=Message)
 
 
 class GuestFailed(MosixError):
@@ -135,7 +132,7 @@ class HomeDispatcher:
                 self._answers.get_nowait()
             self._answers.put_nowait(None)
 
-    async def answer(self, kind: type[_Answer], limit_s: float = STALL_S) -> _Answer:
+    async def answer[Answer: Message](self, kind: type[Answer], limit_s: float = STALL_S) -> Answer:
         """Wait for an answer of this kind.  Raises like `next_answer`."""
         while not isinstance(message := await self.next_answer(limit_s), kind):
             pass

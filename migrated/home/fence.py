@@ -8,8 +8,6 @@ the host has said whether there are any.  They end with the root if the host is 
 may start more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Forks a deputy for each child that a moved tree is about to fork on its host, and follows changes of its group."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import Final

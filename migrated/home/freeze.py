@@ -1,7 +1,5 @@
 """Freezes a process tree at home, at a moment when it can be dumped or have system calls injected."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """What home tells a host about a process, so that its jail looks like home."""
 
-from __future__ import annotations
-
 import os
 
 from migrated.home.state import HomeState

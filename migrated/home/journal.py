@@ -5,8 +5,6 @@ replaced atomically, and by default `Journal.write` syncs the file and its direc
 loop uses them only at startup.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -102,7 +100,7 @@ class Journal(JobJournal):
         """Like `remove`, without a sync.  Returns whether there was a record."""
         try:
             (self.directory / f"{pid}{_SUFFIX}").unlink()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         return True
 

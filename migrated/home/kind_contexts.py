@@ -1,13 +1,9 @@
 """Holds one context of each kind of resource."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from types import TracebackType
-from typing import Self, TypeVar
-
-_Value = TypeVar("_Value")
+from typing import Self
 
 
 class KindContexts:
@@ -16,7 +12,7 @@ class KindContexts:
     def __init__(self) -> None:
         self._entered: list[AbstractContextManager[object]] = []
 
-    def enter(self, contexts: Iterable[AbstractContextManager[_Value]]) -> list[_Value]:
+    def enter[Value](self, contexts: Iterable[AbstractContextManager[Value]]) -> list[Value]:
         """Enter `contexts` one by one.  If one fails, those before it stay entered."""
         values = []
         for context in contexts:

@@ -4,8 +4,6 @@ The daemon starts it in a new session.  It prints "ready" once its request socke
 depend on the daemon after that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -24,6 +22,7 @@ from migrated.linux.spawn import answer_daemon
 from migrated.linux.syslog import log_to_syslog
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
 from migrated.wire.request_socket import SOCKET_NAME
+from omprotocol import linux_calls
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -41,9 +40,9 @@ def main() -> int:
     paths = Paths(run_dir=Path(spec.run_dir), state_dir=Path(spec.state_dir))
     lock = ProcessLock.take(paths.run_dir / "away" / str(spec.pid), spec.pid, _LOCK_TIMEOUT_S)
     try:
-        pidfd = os.pidfd_open(spec.pid)
+        pidfd = linux_calls.pidfd_open(spec.pid)
         facts = read_facts(spec.pid)
-    except (ProcessLookupError, ProcessVanished):
+    except ProcessLookupError, ProcessVanished:
         facts = None
     if facts is None or facts.start_ticks != spec.start_ticks:
         lock.release()  # the process has ended, which the daemon notices too

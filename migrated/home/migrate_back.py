@@ -10,8 +10,6 @@ If the root has ended, its orphans return without it, and the caller ends its de
 A recovery point is the first half of this, and a recovery the second (recovery/).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

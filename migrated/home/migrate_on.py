@@ -5,8 +5,6 @@ forwards the other images.  Until AWAY is journaled for the new host, the old on
 afterwards it kills it.  For the deputy, the terminal and the pipes at home, only the far end of each relay changes.
 """
 
-from __future__ import annotations
-
 import time
 
 from migrated.core.commit_states import State

@@ -5,8 +5,6 @@ not at all.  Any failure before COMMITTED thaws the original, which continues un
 stays frozen until the host confirms that the body runs, or the commit is revoked (commit.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -55,6 +53,7 @@ from migrated.survey.retry import survey_with_retries
 from migrated.wire.memory_messages import MemoryLayout
 from migrated.wire.offer import Reservation
 from migrated.wire.requests import Destination, MoveProgress, MoveReport, ReportProgress
+from omprotocol import linux_calls
 from omprotocol.reason import NO_REASON, Reason
 from omprotocol.timeouts import scaled
 
@@ -291,7 +290,7 @@ async def _after_commit(home: HomeState, session: HostSession, freezer: Freezer,
 
 def _kill_originals(home: HomeState, freezer: Freezer) -> None:
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(home.pidfd, signal.SIGKILL)
+        linux_calls.pidfd_send_signal(home.pidfd, signal.SIGKILL)
     home.originals.descendants.kill()
     freezer.thaw()
     freezer.release()

@@ -4,8 +4,6 @@ The host records the outcome of each migration.  Home asks until it gets a final
 be running: its lease began before Go, and home grants no new one after closing the link.
 """
 
-from __future__ import annotations
-
 import asyncio
 from enum import StrEnum
 
@@ -58,5 +56,5 @@ async def ask_once(identity: Identity, there: Destination, migration_id: str) ->
     try:
         answer = await call(address, there.port, identity, node, "guest-fate", args, timeout_s=_ASK_TIMEOUT_S)
         return CopyOutcome(str(answer.get("fate")))
-    except (MosixError, ValueError):
+    except MosixError, ValueError:
         return CopyOutcome.UNKNOWN

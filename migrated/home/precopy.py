@@ -4,8 +4,6 @@ The process runs meanwhile, and a body is supervised as usual.  The rounds decid
 the process where it is.  See docs/dev/live-migration.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

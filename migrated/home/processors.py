@@ -1,7 +1,5 @@
 """The steps of a home shim's moves that concern unequal processors.  See docs/dev/processors.md."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ without does not arrive in time, its user is told, and it is retried for as long
 See docs/dev/returning-home.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -5,8 +5,6 @@ stream does not, so if that breaks, all memory is requested again over the link.
 recovery point goes into its log instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A refused connection proves nothing, since a firewall refuses in the same way.  
 guest has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

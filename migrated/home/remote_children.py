@@ -1,7 +1,5 @@
 """Signals for children without a deputy, received at home by the proxy child (`migrated.deputy.child_proxy`)."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -3,15 +3,13 @@
 Used by both migrate out and migrate on.  Nothing here touches the original process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 from collections.abc import Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.losing import WhyLost
@@ -45,7 +43,6 @@ from migrated.wire.offer import Reservation
 from omprotocol.errors import MosixError
 
 _POLL_S = 0.2
-_Answer = TypeVar("_Answer")
 
 
 async def open_session(home: HomeState, reservation: Reservation) -> HostSession:
@@ -119,7 +116,7 @@ def _environment_of(process: Survey) -> list[bytes]:
     return []
 
 
-async def while_served(session: HostSession, waiting: Coroutine[Any, Any, _Answer]) -> _Answer:
+async def while_served[Answer](session: HostSession, waiting: Coroutine[Any, Any, Answer]) -> Answer:
     """Await `waiting`, which needs the body's files.  Raises MosixError as soon as the file server has ended."""
     task = asyncio.create_task(waiting, name="an answer that needs files")
     try:

@@ -3,8 +3,6 @@
 Every offer is sent by the home shim, through `reserve`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets
@@ -140,7 +138,7 @@ async def cancelling_on_failure(spec: HomeSpec, reservation: Reservation) -> Asy
     """Cancel a reservation that is not used yet, so that the node frees what the rounds have sent."""
     try:
         yield
-    except (MosixError, OSError):
+    except MosixError, OSError:
         with contextlib.suppress(MosixError, TimeoutError):  # an unreachable guest shim times out
             await _cancel(spec, reservation)
         raise

@@ -1,7 +1,5 @@
 """The plan of a return in place: for each descriptor of the body, the deputy's own or one that the shim injects."""
 
-from __future__ import annotations
-
 import os
 
 from migrated.deputy.stops import BodyStop

@@ -4,8 +4,6 @@ It serves the requests of `migrated.wire.requests` on its own socket in the run 
 when the process is home again or has ended.  See docs/dev/requests.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -132,7 +130,7 @@ class HomeShim:
             while line := await reader.readline():
                 self._requests += 1
                 await self._answer(line, writer)
-        except (ValueError, OSError):
+        except ValueError, OSError:
             pass  # the client has gone, or was not the daemon
         finally:
             del self._clients[client]

@@ -3,8 +3,6 @@
 If there is none yet, one worker goes first, and the others wait for it while they run on at home.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -3,8 +3,6 @@
 Shared by `migrate_out`, `migrate_on`, `migrate_back` and `supervise`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -4,8 +4,6 @@ A SIGCONT that arrives during the move leaves no pending signal in a process wit
 stopping again every process that it found stopped.  So the SIGCONT is sent a second time.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable
 

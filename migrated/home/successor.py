@@ -5,8 +5,6 @@ deputy from which theirs can be forked.  The successor was the proxy child, or t
 for the whole process group ends that too, and then the children.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -21,6 +19,7 @@ from migrated.home.state import HomeState
 from migrated.linux.syscalls import PR_SET_PDEATHSIG
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.ptrace.tracee import Tracee
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
@@ -67,7 +66,7 @@ def promote_proxy_child(home: HomeState) -> bool:
 
 def adopt_successor(home: HomeState, successor: Deputy) -> None:
     """It lives until `home.originals.successor` is closed.  Raises ProcessLookupError."""
-    pidfd = os.pidfd_open(successor.pid)
+    pidfd = linux_calls.pidfd_open(successor.pid)
     home.originals.deputy = successor
     home.originals.successor.callback(os.close, pidfd)
     home.originals.successor.callback(_kill, pidfd)
@@ -81,4 +80,4 @@ def _log_failure(home: HomeState, error: Exception) -> None:
 
 def _kill(pidfd: int) -> None:
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        linux_calls.pidfd_send_signal(pidfd, signal.SIGKILL)

@@ -5,8 +5,6 @@ kinds.  Ends when the body has ended, the deputy was killed or the guest is cert
 A move or a recovery point cancels it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -45,6 +43,7 @@ from migrated.wire.messages import (
     Signal,
 )
 from migrated.wire.recall_messages import RecallWanted
+from omprotocol import linux_calls
 from omprotocol.rhythm import until_beat_s
 from omprotocol.timeouts import scaled
 
@@ -393,7 +392,7 @@ class Supervisor:
             is_killed or self._home.originals.stop_state.follows_body
         ):  # a stopped deputy cannot act on the order to exit
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._home.pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
+                linux_calls.pidfd_send_signal(self._home.pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DEPUTY_EXIT_S):
                 await self._killed.wait()
@@ -420,7 +419,7 @@ class Supervisor:
             case signal.SIGSTOP if session is not None:
                 session.link.post(Signal(signo=signal.SIGSTOP, info=b""))
             case signal.SIGCONT:
-                signal.pidfd_send_signal(self._pidfd, signal.SIGCONT)
+                linux_calls.pidfd_send_signal(self._pidfd, signal.SIGCONT)
             case signal.SIGTSTP if self._home.originals.channel is not None:
                 self._home.originals.channel.stop(signal.SIGTSTP)
         self._home.originals.descendants.poll()

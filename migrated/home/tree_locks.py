@@ -4,8 +4,6 @@ A process is in only one cgroup, and its written pages are tracked only once.  F
 is moving would take it out of that shim's freezer, and it would run on between its dump and the copy of its memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 Source: CRIU's criu/include/image.h, premap_private_vma in criu/mem.c, and vdso_proxify in criu/pie/parasite-vdso.c.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final

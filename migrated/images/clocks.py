@@ -4,8 +4,6 @@ CRIU resumes both clocks from their values at the dump.  A process would lose ab
 and these losses would add up.
 """
 
-from __future__ import annotations
-
 import time
 
 from migrated.images.image import edit, images_of

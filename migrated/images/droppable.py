@@ -4,8 +4,6 @@ Every process of glibc 2.41 that runs on 6.11 or later has such a mapping.  It b
 dropped.  The image already records, as madvise(2) flags, that it is wiped on fork and left out of core dumps.
 """
 
-from __future__ import annotations
-
 import mmap
 from typing import Final
 

@@ -5,8 +5,6 @@ the image afterwards.  If a queue of datagrams begins with an empty one, CRIU du
 Source: dump_sk_queue in CRIU's criu/sk-queue.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

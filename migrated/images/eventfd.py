@@ -5,8 +5,6 @@ dump.  For the restore, such an eventfd is created here and passed in.  CRIU acc
 images then describe it as one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator
@@ -18,6 +16,7 @@ from migrated.images.processes import tasks
 from migrated.linux import kernel_features
 from migrated.linux.procfs import fdinfo_field
 from migrated.linux.syscalls import copy_descriptor
+from omprotocol import linux_calls
 
 _SEMAPHORE = os.EFD_SEMAPHORE
 """The mark in the dumped flags.  It equals O_WRONLY, which an eventfd never has."""
@@ -91,9 +90,7 @@ def _reads_one_at_a_time(counter: int, count: int) -> bool:
 
 def _take(counter: int) -> int:
     """Read the eventfd without blocking, whatever the flags of the open file are."""
-    value = bytearray(8)
-    os.preadv(counter, [value], -1, os.RWF_NOWAIT)
-    return int.from_bytes(value, "little")
+    return int.from_bytes(linux_calls.pread(counter, 8, -1, linux_calls.RWF_NOWAIT), "little")
 
 
 def _semaphores_of(images_dir: str, pid: int) -> Iterator[int]:

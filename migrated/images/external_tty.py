@@ -4,8 +4,6 @@ CRIU refuses to restore the controlling terminal of a session whose leader is no
 leader takes that terminal instead.  CRIU also refuses a terminal that was hung up, because its image has no modes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from migrated.images.image import edit

@@ -5,8 +5,6 @@ it would keep CRIU from accepting the substitute, so they become unconnected soc
 the substitute are read from the images too.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

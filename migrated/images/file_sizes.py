@@ -4,8 +4,6 @@ Other processes write to the files of a process while it moves: logs and databas
 have a build id, keep their size.
 """
 
-from __future__ import annotations
-
 from migrated.images.image import edit_files
 
 

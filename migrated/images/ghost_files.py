@@ -4,8 +4,6 @@ A restore briefly recreates each as NAME.cr.ID.ghost in its old directory.  The 
 that use the same names, as MPI jobs do in /dev/shm, would otherwise remove each other's files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -5,8 +5,6 @@ images name a new link to such a file, which does not outlast the dump if the du
 /proc, and lists the directory of the removed name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ nodes, so every length is checked, and a ValueError names the broken file.
 Source: CRIU's criu/include/magic.h and lib/pycriu/images/images.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

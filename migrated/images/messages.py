@@ -7,15 +7,13 @@ Images of other CRIU versions work too: fields and enum values that are not defi
 Everything is loaded on import, so shims inherit it from the zygote.  Nothing can be imported inside a jail.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeAlias
+from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-Entry: TypeAlias = Any
+type Entry = Any
 """A message.  The classes are made at run time, so a type checker does not know their fields.
 
 An absent field reads as its default, and assigning to a field of an absent submessage creates that submessage.

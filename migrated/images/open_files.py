@@ -1,7 +1,5 @@
 """The regular files that dumped processes have open.  Works on images in memory, by file name."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -8,8 +8,6 @@ Pages that several processes share are put back as references to a parent snapsh
 keeps a page shared if it finds the same contents in parent and child.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ The restored process would send the signal to itself while CRIU traces it.  That
 the restore.
 """
 
-from __future__ import annotations
-
 import signal
 import struct
 

@@ -1,7 +1,5 @@
 """Adds descriptors to CRIU's images that only keep their numbers occupied.  Each is a new eventfd."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Mapping

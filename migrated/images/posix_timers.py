@@ -5,8 +5,6 @@ timer that expires in between is in the image neither as a signal nor as an arme
 stay disarmed, because the kernel rearms it only when its signal is delivered.
 """
 
-from __future__ import annotations
-
 import signal
 
 from migrated.images.image import edit_core

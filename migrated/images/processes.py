@@ -3,8 +3,6 @@
 Functions that read images raise ValueError for a broken one, and OSError.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

@@ -5,8 +5,6 @@ number, or if a free number lies 32 or more below it.  CRIU opens a master as a 
 passed in by name (`--inherit-fd`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path

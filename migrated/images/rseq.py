@@ -3,8 +3,6 @@
 Functions raise ValueError for a broken image, and OSError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -5,8 +5,6 @@ guest has installed filters of its own, they stay.  The jail's is then replaced 
 the image refers to filters by their index.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from pathlib import Path

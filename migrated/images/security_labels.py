@@ -5,8 +5,6 @@ node the name may belong to a profile that does enforce something.  A context fa
 (validate_lsm in CRIU's criu/lsm.c).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from migrated.core.login_rights import is_enforcing

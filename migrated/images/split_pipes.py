@@ -3,8 +3,6 @@
 A descriptor is passed to the restore under the id of its pipe, so CRIU could not tell the two ends apart.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

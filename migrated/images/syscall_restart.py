@@ -6,8 +6,6 @@ A restarted call waits only for the time that it had left (probe/timed_waits.py)
 the call is left alone, because the program may rely on EINTR.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

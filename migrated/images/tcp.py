@@ -5,8 +5,6 @@ empty queues and with sequence numbers that the proxy at its other end also know
 A FIN that the real peer has sent is delivered again, after the data that preceded it.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path

@@ -5,8 +5,6 @@ would stay disarmed, whereas the kernel starts the next interval on the read.  C
 to the second, and refuses clocks that count suspended time.
 """
 
-from __future__ import annotations
-
 from migrated.images.image import edit_files
 
 TIMER_ABSTIME, TIMER_CANCEL_ON_SET = 1, 2

@@ -3,8 +3,6 @@
 CRIU dumps from outside it, and records the ids as the guest sees them.  The next jail brings its own namespace.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from migrated.images.image import edit, images_of, read_first

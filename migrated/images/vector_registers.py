@@ -3,8 +3,6 @@
 A placed job with such data is started anew at home in place of a recall, if its recovery point is valid.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -6,8 +6,6 @@ zombies were killed, and the handler of the call makes them exit with the full s
 Source: restore_one_zombie in CRIU's criu/cr-restore.c.
 """
 
-from __future__ import annotations
-
 import signal
 
 from migrated.images.image import edit_core, read_first

@@ -3,8 +3,6 @@
 Pure: works on lists of mappings, and ignores their contents.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Sequence

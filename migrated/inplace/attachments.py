@@ -3,13 +3,12 @@
 The host sends them piece by piece ahead of the captured state, and home writes each into a new memfd.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 
 from migrated.inplace.sparse_file import data_in
 from migrated.wire.memory_messages import AttachmentData
+from omprotocol import linux_calls
 
 
 class Attachments:
@@ -38,7 +37,7 @@ class Attachments:
         """At home: the memfd with the data of `number`, which the caller then owns.  It is empty if none has come."""
         if number in self._files:
             return self._files.pop(number)[1]
-        return os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        return linux_calls.memfd_create(name, linux_calls.MFD_CLOEXEC | linux_calls.MFD_ALLOW_SEALING)
 
     def close(self) -> None:
         """Close the files that have not been taken."""

@@ -3,8 +3,6 @@
 The process is compared with its parent, from which it inherited these settings. Changes nothing.
 """
 
-from __future__ import annotations
-
 import os
 
 from migrated.core.errors import ProcessGone

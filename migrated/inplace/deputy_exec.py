@@ -9,8 +9,6 @@ those pages enters the process until /proc shows that it has its former rights. 
 in execve(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -7,8 +7,6 @@ every address is checked.
 A deputy may have kept *inherited* pages, which it shares with its parent.  Such a page is written only if it differs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator, Mapping, Sequence

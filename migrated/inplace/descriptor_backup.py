@@ -3,8 +3,6 @@
 The relays and the next plan know a pipe or socket only by its number in the deputy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@ The body may use the numbers of the deputy's own descriptors, or numbers above t
 uses nearly all below the hard limit, that is raised for the time of the restore, which needs CAP_SYS_RESOURCE.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

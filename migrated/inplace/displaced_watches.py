@@ -6,8 +6,6 @@ child has a descriptor table of its own, so it can put the file at the old numbe
 Source: epoll(7); KCMP_EPOLL_TFD in kcmp(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -3,8 +3,6 @@
 Their state is in `OpenFile.details`, as lines in the format of proc_pid_fdinfo(5).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 

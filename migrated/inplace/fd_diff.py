@@ -3,8 +3,6 @@
 Pure. Pipes, sockets and terminals stayed open at home; the body has relay ends in their place.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping
 

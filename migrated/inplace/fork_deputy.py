@@ -6,8 +6,6 @@ A child that has none by then, such as a placed compiler's, gets one with its PI
 that is restored it dies with its parent, so none is left behind if the shim dies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -24,6 +22,7 @@ from migrated.linux.syscalls import PR_SET_PDEATHSIG, copy_descriptor
 from migrated.ptrace.fd_state import ALL_NUMBERS, read_open_files
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
+from omprotocol import linux_calls
 from omprotocol.timeouts import scaled
 
 UNINHERITED_KINDS = frozenset({"file", "directory", "anonymous"})
@@ -101,7 +100,7 @@ def outlive_parent(child: Tracee) -> None:
 def kill_child_deputy(parent: Deputy, child: Deputy, pidfd: int) -> None:
     """Kill a new deputy that is no longer needed, and make its parent deputy reap it. Blocks briefly."""
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        linux_calls.pidfd_send_signal(pidfd, signal.SIGKILL)
     readable([pidfd], _END_TIMEOUT_S)
     reap_child(parent.pid, parent, child.pid)
 

@@ -9,8 +9,6 @@ A claim is a lock on the bytes with these numbers in one file of the node, so it
 are claimed, trees share one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

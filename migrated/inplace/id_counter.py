@@ -5,8 +5,6 @@ whole machine shares.  A fork takes no lock on it, so all other processes are pa
 PauseRule says otherwise.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

@@ -4,8 +4,6 @@ A thread with the lowest real-time priority spins on each processor.  Only threa
 Such a thread may come to wait for a lock that a paused process holds, so every pause has a deadline.  Source: sched(7).
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import mmap
@@ -17,6 +15,7 @@ from typing import Final
 
 from migrated.inplace import spinner
 from migrated.linux.libc import libc, libc_holding_gil
+from omprotocol import linux_calls
 
 PRIORITY_TO_RUN: Final = 2
 """The real-time priority that a thread needs to run during a pause."""
@@ -107,7 +106,7 @@ def _cpu_set(processors: Iterable[int]) -> tuple[c_size_t, bytes]:
 @functools.cache
 def _code_address() -> int:
     """Map the spinner's code, for the life of this process."""
-    with open(os.memfd_create("spinner"), "wb", buffering=0) as file:
+    with open(linux_calls.memfd_create("spinner"), "wb", buffering=0) as file:
         file.write(spinner.CODE)
         address: int = libc.mmap(
             None, mmap.PAGESIZE, mmap.PROT_READ | mmap.PROT_EXEC, mmap.MAP_PRIVATE, file.fileno(), 0

@@ -8,8 +8,6 @@ session or process group its id. A temporary deputy, a *stand-in*, takes its pla
 its orphans their new parent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -37,6 +35,7 @@ from migrated.inplace.sessions import has_group, join_group_or_session, parent_r
 from migrated.probe.status import state_of
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
+from omprotocol import linux_calls
 
 _MADV_WIPEONFORK, _MADV_KEEPONFORK = 18, 19
 
@@ -117,7 +116,7 @@ class NewChildren:
                     repeat_sigcont(pid)
                     continue
                 with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(self._pidfds[pid], signo)
+                    linux_calls.pidfd_send_signal(self._pidfds[pid], signo)
 
     def end_stand_ins(self, held: Mapping[int, Tracee]) -> None:
         """End the stand-ins.  `held`: the deputies being restored.  Raises InPlaceRestoreFailed."""
@@ -227,7 +226,7 @@ class NewChildren:
     def _fork(self, parent: Deputy, pid: int, body: ProcessRelations) -> Deputy:
         deputy = fork_child_deputy(parent, pid, body)
         self._all[deputy.pid], self._parents[deputy.pid] = deputy, parent
-        self._pidfds[deputy.pid] = os.pidfd_open(deputy.pid)
+        self._pidfds[deputy.pid] = linux_calls.pidfd_open(deputy.pid)
         self.ancestors[deputy.pid] = self.ancestors.get(parent.pid, parent.pid)
         return deputy
 

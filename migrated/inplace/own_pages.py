@@ -3,8 +3,6 @@
 The functions that take the prepared main thread raise OSError or ProcessGone.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 from typing import Final

@@ -1,7 +1,5 @@
 """What a recovery point cannot hold, because a recovery could not set its state at home back."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

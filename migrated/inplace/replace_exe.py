@@ -5,8 +5,6 @@ memory layout and the auxiliary vector. After any step it can become a deputy ag
 prctl_set_mm_map in kernel/sys.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

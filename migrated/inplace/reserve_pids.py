@@ -4,8 +4,6 @@ The ids of a tree that is away are reserved while the kernel's counter passes th
 new children are reserved until each is forked; `id_counter.py` protects that moment.  Source: set_tid in clone(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

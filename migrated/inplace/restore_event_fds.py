@@ -4,8 +4,6 @@ An epoll set identifies an entry by open file and descriptor number, so a descri
 it is replaced, and added again afterwards.  See epoll(7), eventfd(2), signalfd(2) and proc_pid_fdinfo(5).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os
@@ -23,6 +21,7 @@ from migrated.probe.fds import COUNTER, SET, SIGNALS
 from migrated.probe.maps import as_process_gone
 from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.tracee import Tracee, raw_syscall
+from omprotocol import linux_calls
 
 _ADD, _REMOVE, _CHANGE = 1, 2, 3
 _EVENT = struct.Struct("=IQ")
@@ -44,7 +43,7 @@ def create_like(file: OpenFile) -> int:
     if file.link == SIGNALS:
         return _signals(-1, file, flags)
     if (pid := process_of(file)) > 0:
-        return os.pidfd_open(pid, file.flags & (_STATUS | _PIDFD_THREAD))
+        return linux_calls.pidfd_open(pid, file.flags & (_STATUS | _PIDFD_THREAD))
     if pid:
         return _pidfd_of_reaped(file.flags & _STATUS)
     return raw_syscall(_SYS_TIMERFD_CREATE, int(file.details[0].split()[1]), flags)
@@ -52,7 +51,7 @@ def create_like(file: OpenFile) -> int:
 
 def _pidfd_of_reaped(flags: int) -> int:
     with subprocess.Popen(["/bin/sh"], stdin=subprocess.PIPE, env={}) as child:  # it ends with its input
-        return os.pidfd_open(child.pid, flags)
+        return linux_calls.pidfd_open(child.pid, flags)
 
 
 def set_like(pid: int, file: OpenFile) -> None:

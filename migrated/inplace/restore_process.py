@@ -6,8 +6,6 @@ relay or the next plan depends on adds to `_undo`, and what cannot be undone com
 the kernel kills the half-restored process. `begin` and all later calls must come from the same thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -3,8 +3,6 @@
 The body still has them then, so the deputy must not forward them.  It must forward all that it has got from others.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import struct

@@ -4,8 +4,6 @@ The functions take a prepared Tracee and the address of a scratch page, of which
 OSError if the kernel refuses an essential setting.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Give a deputy the same threads as its body, with the same thread IDs, during a restore in place."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -4,8 +4,6 @@ Every process completes a step of InPlaceRestore before any starts the next. For
 the deputy exits once its parent is able to wait for it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

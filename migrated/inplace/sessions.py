@@ -4,8 +4,6 @@ The IDs are those that the bodies see, which equal home's. A group or session cr
 during a restore in place. Source: credentials(7).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Container, Iterable, Mapping

@@ -5,8 +5,6 @@ a copy of that descriptor. Descriptors that shared a description at departure bu
 too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from msgspec.structs import replace

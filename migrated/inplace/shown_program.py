@@ -5,8 +5,6 @@ then on, and a descendant's deputy ends a little later than its body, whose pare
 that deputy follows only to a program that its user cannot change.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from functools import partial

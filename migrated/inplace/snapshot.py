@@ -4,8 +4,6 @@ All threads stay stopped by ptrace from construction until `release`. Injected c
 which is unmapped before the mappings are listed. The body is otherwise unchanged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

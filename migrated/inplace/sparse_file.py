@@ -1,7 +1,5 @@
 """Reading a file that may have large holes."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A flag that the body changed keeps the body's value.  Any other keeps home's, which another process may have changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

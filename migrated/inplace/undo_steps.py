@@ -1,13 +1,11 @@
 """The steps that take back what a restore in place has changed in a deputy."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, ParamSpec
+from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.probe.status import state_of
@@ -17,7 +15,6 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _INTERRUPT_S, _POLL_S = scaled(0.05), 0.001
-_Arguments = ParamSpec("_Arguments")
 
 
 class UndoSteps:
@@ -27,7 +24,9 @@ class UndoSteps:
         self._pid: Final = pid
         self._steps: list[Callable[[], object]] = []
 
-    def add(self, step: Callable[_Arguments, object], *args: _Arguments.args, **kwargs: _Arguments.kwargs) -> None:
+    def add[**Arguments](
+        self, step: Callable[Arguments, object], *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> None:
         """Have `run` call `step` with these arguments."""
         self._steps.append(partial(step, *args, **kwargs))
 

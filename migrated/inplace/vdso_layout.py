@@ -5,8 +5,6 @@ home's replaces the body's if both have the same entry points, which holds for e
 the body's vdso becomes a proxy (see core/vdso_image.py), and home's goes into a free range.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ is the death of the parent at home: the subreaper then hands its state to init a
 parent and the new subreaper.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal
@@ -33,6 +31,7 @@ from migrated.linux import seqpacket, syscalls, user_namespace
 from migrated.linux.fork_with_pid import fork_as, fork_into, open_counter
 from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
+from omprotocol import linux_calls
 
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 _IGNORED_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGHUP)
@@ -74,9 +73,9 @@ def fork_init(*, in_user_namespace: bool = False) -> int:
 
     Returns its PID in the parent and 0 in the child.  For `in_user_namespace`, see `fork_into_new`.  Raises OSError.
     """
-    supervisor = os.pidfd_open(os.getpid())  # its PID is not visible in the new namespace
+    supervisor = linux_calls.pidfd_open(os.getpid())  # its PID is not visible in the new namespace
     try:
-        init = user_namespace.fork_into_new(syscalls.CLONE_NEWPID) if in_user_namespace else fork_into(None)
+        init = user_namespace.fork_into_new(os.CLONE_NEWPID) if in_user_namespace else fork_into(None)
         if init == 0:
             set_title("jail")
             syscalls.set_parent_death_signal(signal.SIGKILL)
@@ -104,7 +103,7 @@ def _run_init(chain: AncestorChain, build_root: Callable[[], None], subreaper: C
     spec = chain.spec
     os.chdir("/")
     os.umask(0o022)
-    syscalls.unshare(syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
+    os.unshare(os.CLONE_NEWNET | os.CLONE_NEWIPC | os.CLONE_NEWUTS)
     if spec.sid != 0:
         os.setsid()
     for signo in _IGNORED_SIGNALS:

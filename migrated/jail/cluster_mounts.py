@@ -9,8 +9,6 @@ has ended at home.  So the client holds such a request and sends a CHANGE.  The 
 the request as one in a RecallMount, with an ANSWER.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import Final

@@ -5,8 +5,6 @@ The files are therefore copied to a directory of this node, which is bind-mounte
 copied again when the binary changes.  Needs root; the first call blocks while it copies.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

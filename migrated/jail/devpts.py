@@ -4,8 +4,6 @@ A guest's terminal gets the number that it has at home, so `tty`, ttyname(3) and
 master side goes to the guest shim, which relays it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

@@ -1,7 +1,5 @@
 """Reads a jail's events in the event loop and queues those about dumps apart from the rest."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

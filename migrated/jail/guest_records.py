@@ -3,8 +3,6 @@
 Each guest's record is a file in the run directory, written by its shim.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -5,8 +5,6 @@ before.  A guest shim therefore forks this process before it does anything else.
 only waits; it exits when the supervisor closes the socket or dies.  The same holds for the helper that mounts its root.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -64,7 +62,7 @@ class InitProcess:
         self._has_order = False
         self._builder: RootHelper | None = None
         try:
-            self._builder = RootHelper(self.pid, syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET, _mount_root)
+            self._builder = RootHelper(self.pid, os.CLONE_NEWNS | os.CLONE_NEWNET, _mount_root)
         except OSError:
             self.dismiss()
             raise
@@ -96,13 +94,13 @@ def _fork_with_own_mounts() -> int:
     """`fork_init`, in a new mount namespace.  The supervisor creates it, so that it belongs to the host's root."""
     with open("/proc/thread-self/ns/mnt", "rb", buffering=0) as own, contextlib.ExitStack() as opened:
         opened.callback(os.close, directory := os.open(".", os.O_PATH | os.O_CLOEXEC))
-        syscalls.unshare(syscalls.CLONE_NEWNS)
+        os.unshare(os.CLONE_NEWNS)
         init = -1
         try:
             init = fork_init(in_user_namespace=bool(private_uid.chosen()))
         finally:
             if init:
-                syscalls.set_namespace(own.fileno(), syscalls.CLONE_NEWNS)
+                os.setns(own.fileno(), os.CLONE_NEWNS)
                 os.fchdir(directory)
     return init
 

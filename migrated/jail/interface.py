@@ -1,7 +1,5 @@
 """What a supervisor needs of the place in which one process tree runs: a `Jail`, or a job of a standing jail."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -6,8 +6,6 @@ the FUSE proxy.  Requests and events then travel as JSON, with descriptors attac
 it is readable.  Killing the supervisor kills the jail.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil
@@ -36,17 +34,18 @@ from migrated.jail.messages import (
 from migrated.jail.needs import JailNeeds
 from migrated.jail.root_helpers import RootHelper
 from migrated.jail.spec import JailSpec
-from migrated.linux import seqpacket, syscalls
+from migrated.linux import seqpacket
 from migrated.linux.cgroup_limits import GuestLimits
 from migrated.linux.guest_cgroup import GuestCgroup
 from migrated.linux.poll import readable
 from migrated.linux.procfs import innermost_id
 from migrated.probe.sched_attributes import Attributes, write_attributes
+from omprotocol import linux_calls
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
-_JAILS_NAMESPACES = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS
+_JAILS_NAMESPACES = os.CLONE_NEWNS | os.CLONE_NEWNET | os.CLONE_NEWIPC | os.CLONE_NEWUTS
 
 
 class Jail:
@@ -63,7 +62,7 @@ class Jail:
         self.mounted = False  # whether the FUSE root is mounted; until then its descriptor cannot be read
         self.tty_master_fd: int | None = None  # closed by `kill`; to take ownership, set this to None
         self.terminal_fd = -1  # the master of the guest's terminal until it hangs up; set and owned by the caller
-        self._init_pidfd = os.pidfd_open(init_pid)  # -1 after `kill` has succeeded
+        self._init_pidfd = linux_calls.pidfd_open(init_pid)  # -1 after `kill` has succeeded
         self._cgroup: GuestCgroup | None = None
         self._limits = GuestLimits()
         self._dump_job: Callable[[bytes, list[int]], bytes] | None = None
@@ -322,11 +321,11 @@ class Jail:
     def _kill_init(self, timeout_s: float) -> bool:
         """Kill init, which destroys the PID namespace, and reap it.  Returns False on timeout."""
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
+            linux_calls.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
         if not readable([self._init_pidfd], timeout_s):
             return False
         with contextlib.suppress(ChildProcessError):  # an earlier attempt has reaped it
-            os.waitid(os.P_PIDFD, self._init_pidfd, os.WEXITED)
+            os.waitid(linux_calls.P_PIDFD, self._init_pidfd, os.WEXITED)
         return True
 
 

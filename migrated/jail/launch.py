@@ -6,8 +6,6 @@ that session starts CRIU instead.  The launcher exits at the post-restore barrie
 which is the subreaper in that case.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ Between a `Jail` and its subreaper they travel as JSON objects, with the tag und
 translates them from and to the packets of its spawner.  Both ends are of the same release.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What the resource kinds ask of a jail, beyond home's description of the process.  Plain data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from migrated.core.page_runs import Run

@@ -1,7 +1,5 @@
 """Answers a guest's question about a path below /dev, /proc or /sys, where that spares it a recall."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -4,8 +4,6 @@ The kernel does that in one call only for an absolute path within one mount.  Ot
 lead to the caller's root, and /proc/self to the caller.  Source: path_resolution(7).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

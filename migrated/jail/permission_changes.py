@@ -4,8 +4,6 @@ A deputy enters its directory, opens directories and becomes its program with th
 can change a file's permissions, so only the owner's count.  Regular files need none (resources/files/held_files.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ Those that CRIU recreates belong to root, so a user's program could not reopen a
 `diff <(a) <(b)` does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Placed processes as entries of the lists of processes away and of guests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from migrated.jail.guest_records import Away, GuestRecord

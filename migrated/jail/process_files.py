@@ -5,19 +5,14 @@ arrives or starts a program, and for the others when an examined lookup reaches 
 when the process is reaped.
 """
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final
 
 from migrated.jail.served_paths import PROCESS_FILES, STAND_INS
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import status_field
 from omprotocol.known_programs import profile_of
-
-_CLONE_FS: Final = 0x200
 
 
 def cover_new_program(pid: int) -> None:
@@ -38,8 +33,8 @@ def cover_process_files(tid: int, directory: str = "") -> None:
 
 def _mount(namespace: int, directory: str) -> None:
     """The calling thread stays in the jail's mount namespace."""
-    syscalls.unshare(_CLONE_FS)
-    syscalls.set_namespace(namespace, syscalls.CLONE_NEWNS)
+    os.unshare(os.CLONE_FS)
+    os.setns(namespace, os.CLONE_NEWNS)
     if stat_cached(f"{directory}/{PROCESS_FILES[-1]}").st_dev == stat_cached("/proc").st_dev:
         for name in PROCESS_FILES:
             syscalls.mount(f"{STAND_INS}/proc/self/{name}", f"{directory}/{name}", None, syscalls.MS_BIND)

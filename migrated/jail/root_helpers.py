@@ -6,8 +6,6 @@ and reading /proc/PID/map_files need more.  The supervisor therefore forks these
 the jail, where they get their requests as any PreforkedHelper does.  None of them lasts while the guest runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os
@@ -17,9 +15,10 @@ from collections.abc import Callable
 
 from migrated.criu.prefork import start_helper
 from migrated.jail.rootfs import disable_imports
-from migrated.linux import private_uid, syscalls
+from migrated.linux import private_uid
 from migrated.linux.fork_with_pid import fork_into
 from migrated.linux.process_title import set_title
+from omprotocol import linux_calls
 
 
 class RootHelper:
@@ -29,7 +28,7 @@ class RootHelper:
     """
 
     def __init__(self, init_pid: int, entered: int, job: Callable[[bytes, list[int]], bytes]) -> None:
-        init = os.pidfd_open(init_pid)
+        init = linux_calls.pidfd_open(init_pid)
 
         def fork() -> int:
             if (child := fork_into(init)) == 0:
@@ -40,7 +39,7 @@ class RootHelper:
         def work(order: bytes, fds: list[int]) -> bytes:
             private_uid.forget()
             disable_imports()
-            syscalls.set_namespace(init, entered)
+            os.setns(init, entered)
             return job(order, fds)
 
         self._ours, self._theirs = socket.socketpair()

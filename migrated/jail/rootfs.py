@@ -5,8 +5,6 @@ this node is opened before pivot_root and referred to by descriptor afterwards, 
 jail's own files are in JAIL_DIR on its private /dev; only root can read the images there.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

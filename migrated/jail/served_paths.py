@@ -4,8 +4,6 @@ The list is closed.  For any other path there, home is asked whether it exists, 
 is a process that lists a directory above one of these paths, or /dev/pts.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container
 from typing import Final

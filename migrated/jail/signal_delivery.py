@@ -1,7 +1,5 @@
 """Delivers to the body a signal that home has forwarded from the deputy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -4,8 +4,6 @@ Plain data that the home node sends as JSON.  The IDs are home's.  Policy (what 
 from the node that builds the jail, never from home.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

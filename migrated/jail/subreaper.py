@@ -6,8 +6,6 @@ causes is reported.  When the supervisor closes the socket, the subreaper exits,
 defines the requests and events.
 """
 
-from __future__ import annotations
-
 import encodings.ascii  # noqa: F401 - as resource
 import os
 import resource  # noqa: F401 - os.wait4 imports it, and in the jail nothing can be imported

@@ -1,7 +1,5 @@
 """Large buffers that take no memory until they are written to, unlike a bytearray, which is zeroed at once."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 

@@ -4,8 +4,6 @@ A file that a process has open may be on a file system that its user serves, or 
 would wait for that server, perhaps for ever.  Never use os.stat() on such a file.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

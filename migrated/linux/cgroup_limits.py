@@ -8,8 +8,6 @@ A node that cannot create these groups accepts only guests that have no limits o
 that no secret of a guest stays on its host's disk.  Only version 2 can ensure that, so a node with swap needs it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

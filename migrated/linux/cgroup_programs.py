@@ -1,7 +1,5 @@
 """Reads the BPF programs that act on the sockets of a cgroup.  Source: include/uapi/linux/bpf.h."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

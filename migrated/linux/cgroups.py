@@ -1,7 +1,5 @@
 """Finding, entering and removing openMosix's cgroups, in version 1 and 2."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -130,7 +128,7 @@ def subgroups(path: str) -> Iterator[str]:
     try:
         has_children = os.stat(path).st_nlink > 2
         children = [entry.path for entry in os.scandir(path) if entry.is_dir()] if has_children else []
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return
     for child in children:
         yield from subgroups(child)

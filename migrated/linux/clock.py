@@ -1,7 +1,5 @@
 """The clocks that leases and time namespaces are based on."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Final

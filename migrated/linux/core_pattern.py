@@ -1,7 +1,5 @@
 """Where this machine's kernel sends core dumps.  See core(5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

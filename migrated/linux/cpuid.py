@@ -3,8 +3,6 @@
 /proc/cpuinfo is not enough: its flags depend on the kernel's version, and it has no XSAVE layout.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import mmap

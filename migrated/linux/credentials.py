@@ -1,7 +1,5 @@
 """A user's ids, and acting with them in one thread."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

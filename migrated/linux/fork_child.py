@@ -4,8 +4,6 @@ A child closes every descriptor it does not need (a stray copy of a pipe's end w
 shim, and reports its result only by its exit status.  The shim's event loop never runs in it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

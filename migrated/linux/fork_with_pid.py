@@ -4,14 +4,10 @@ The PIDs come from home.  The placeholders for the parent, the session leader an
 theirs, and our own helpers, including CRIU, must avoid every PID that the images use.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random
 from collections.abc import Callable
-
-from migrated.linux import syscalls
 
 HELPER_RUN = 64  # how many PIDs a restore or dump may use for its own processes
 _CHILDREN = 4096
@@ -25,15 +21,15 @@ def fork_into(member: int | None) -> int:
     """fork(2) into the PID namespace of the pidfd `member`, or as PID 1 of a new one.  Raises OSError."""
     with open("/proc/self/ns/pid", "rb", buffering=0) as own:
         if member is None:
-            syscalls.unshare(syscalls.CLONE_NEWPID)
+            os.unshare(os.CLONE_NEWPID)
         else:
-            syscalls.set_namespace(member, syscalls.CLONE_NEWPID)
+            os.setns(member, os.CLONE_NEWPID)
         child = -1
         try:
             child = os.fork()
         finally:
             if child:  # for the caller's later children and threads
-                syscalls.set_namespace(own.fileno(), syscalls.CLONE_NEWPID)
+                os.setns(own.fileno(), os.CLONE_NEWPID)
     return child
 
 

@@ -5,8 +5,6 @@ utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify and file h
 Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct
@@ -17,7 +15,6 @@ from migrated.linux.libc import libc
 
 _EVENT: Final = struct.Struct("=iIII")
 _EVENTS_BYTES: Final = 1 << 16
-CLONE_NEWNS: Final = 0x00020000
 MS_RDONLY: Final = 1
 MS_NOSUID: Final = 2
 MS_NODEV: Final = 4
@@ -124,16 +121,6 @@ def pivot_root_here() -> None:
     """Make the working directory, which must be a mount point, the root, and detach the old root (pivot_root(2))."""
     _check(libc.pivot_root(b".", b"."), "pivot_root")
     umount(".", MNT_DETACH)
-
-
-def setns(fd: int, kind: int) -> None:
-    """setns(2); for mount namespaces the caller must be single-threaded."""
-    _check(libc.setns(fd, kind), "setns")
-
-
-def unshare(flags: int) -> None:
-    """unshare(2)."""
-    _check(libc.unshare(flags), "unshare")
 
 
 def prctl(option: int, value: int) -> None:

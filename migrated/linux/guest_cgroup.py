@@ -5,8 +5,6 @@ It uses version 2 where that is mounted, and otherwise the freezer of version 1.
 processes must keep running while it is frozen.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -119,7 +117,7 @@ def is_member(pid: int, mid: str) -> bool:
     """Whether the process belongs to the guest `mid`.  False if it has ended."""
     try:
         return any(os.path.basename(path) == _PREFIX + mid for path in cgroup_paths(pid).values())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
@@ -127,7 +125,7 @@ def is_guest(pid: int) -> bool:
     """Like `is_member`, for any guest."""
     try:
         return any(os.path.basename(path).startswith(_PREFIX) for path in cgroup_paths(pid).values())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

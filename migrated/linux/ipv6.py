@@ -1,7 +1,5 @@
 """Kernels without IPv6 (ipv6.disable=1): detecting one, and making a host look like one to a guest."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -8,8 +8,6 @@ For tests, an empty file `features-off/NAME` in the run directory makes the node
 feature.  Only root can create it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import enum

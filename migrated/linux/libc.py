@@ -4,8 +4,6 @@ ctypes keeps a prototype on the shared function object, so it is declared here a
 the error number is in `ctypes.get_errno()`.
 """
 
-from __future__ import annotations
-
 import ctypes
 from ctypes import c_char_p, c_int, c_int64, c_long, c_size_t, c_ssize_t, c_uint, c_uint64, c_ulong, c_void_p
 from typing import Any, Final
@@ -56,13 +54,11 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "semctl": (c_int, [c_int, c_int, c_int]),  # variadic
     "setfsgid": (c_int, [c_uint]),
     "setfsuid": (c_int, [c_uint]),
-    "setns": (c_int, [c_int, c_int]),
     "shmctl": (c_int, [c_int, c_int, c_void_p]),
     "statx": (c_int, [c_int, c_char_p, c_int, c_uint, c_void_p]),
     "syscall": (c_long, [c_long]),  # variadic
     "tee": (c_ssize_t, [c_int, c_int, c_size_t, c_uint]),
     "umount2": (c_int, [c_char_p, c_int]),
-    "unshare": (c_int, [c_int]),
     "utimensat": (c_int, [c_int, c_char_p, c_void_p, c_int]),
 }
 for _name, (_result, _arguments) in _PROTOTYPES.items():

@@ -1,7 +1,5 @@
 """Dump requests of netlink(7), and the parser of its messages and attributes.  Source: include/uapi/linux/netlink.h."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -1,12 +1,8 @@
 """Entering a network namespace with one thread."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator
-
-from migrated.linux import syscalls
 
 
 @contextlib.contextmanager
@@ -17,11 +13,11 @@ def inside(namespace: int) -> Iterator[None]:
     """
     own = open_current()
     try:
-        syscalls.set_namespace(namespace, syscalls.CLONE_NEWNET)
+        os.setns(namespace, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            syscalls.set_namespace(own, syscalls.CLONE_NEWNET)
+            os.setns(own, os.CLONE_NEWNET)
     finally:
         os.close(own)
 

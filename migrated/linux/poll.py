@@ -1,17 +1,12 @@
 """Waiting until descriptors are readable.  Avoids select(2), which handles only the first 1024."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket
 from collections.abc import Sequence
-from typing import TypeVar
-
-_File = TypeVar("_File", int, socket.socket)
 
 
-def readable(files: Sequence[_File], timeout_s: float | None = None) -> list[_File]:
+def readable[File: (int, socket.socket)](files: Sequence[File], timeout_s: float | None = None) -> list[File]:
     """The files that are readable or at end-of-file.  Blocks until there is one, at most `timeout_s`."""
     poll = select.poll()
     for file in files:

@@ -1,12 +1,7 @@
 """Keeps a periodic look at a job within a share of a processor, however many threads or descriptors the job has."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 
 class PollBudget:
@@ -16,7 +11,7 @@ class PollBudget:
         self._share = share
         self.pause_s = 0.0
 
-    def look(self, read: Callable[[], _Result]) -> _Result:
+    def look[Result](self, read: Callable[[], Result]) -> Result:
         """Call `read`, and set `pause_s` from the CPU time that it takes."""
         began_s = time.thread_time()
         result = read()

@@ -5,8 +5,6 @@ shim stays outside, and serves one user, so the pair belongs to the process and 
 uids throughout.  They are translated where they pass to or from the kernel: see docs/dev/private-uids.md.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -5,8 +5,6 @@ to its length.  It never names the job's program, so that a `pkill -f` for the j
 Source: get_mm_proctitle in fs/proc/base.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 from typing import Final
@@ -70,6 +68,6 @@ def is_debugger(tracer: int) -> bool:
         status = status_fields(int(status_fields(tracer)["Tgid"]))
         while status["Name"] == "criu":
             status = status_fields(int(status["PPid"]))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return not (status["Name"].startswith(PREFIX) and status["Uid"].split()[1] == "0")

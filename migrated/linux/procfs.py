@@ -4,8 +4,6 @@ The other files are parsed in `migrated.probe`.  Every reader raises OSError, an
 Source: proc_pid_stat(5) and the related pages.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import os

@@ -1,7 +1,5 @@
 """The number of bytes queued in a pipe or socket, and disconnecting a socket."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import socket

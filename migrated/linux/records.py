@@ -1,10 +1,8 @@
 """Reading the versioned JSON records that outlive a daemon: journal records and guest records."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -12,7 +10,6 @@ from omprotocol.json_names import decode_json
 
 FIRST_VERSION: Final = 1
 """The version of release 0.1.0, whose records have no version field."""
-_Record = TypeVar("_Record")
 _decoding: Final = threading.Lock()
 """msgspec 0.22 crashes if a thread decodes a type that another thread is still preparing for its first use."""
 
@@ -28,7 +25,7 @@ class _Versioned(msgspec.Struct):
     version: int = FIRST_VERSION
 
 
-def read_record(path: Path, form: type[_Record], newest_version: int) -> _Record | None:
+def read_record[Record](path: Path, form: type[Record], newest_version: int) -> Record | None:
     """The record in that file; None when there is no such file.  Raises UnreadableRecord."""
     try:
         raw = path.read_bytes()
@@ -37,7 +34,7 @@ def read_record(path: Path, form: type[_Record], newest_version: int) -> _Record
             if version > newest_version:
                 raise UnreadableRecord(path, f"it has version {version}, from a newer release")
             return decode_json(raw, form)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise UnreadableRecord(path, error.strerror or str(error)) from None

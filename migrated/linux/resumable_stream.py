@@ -5,8 +5,6 @@ lose are always among the last RETAINED_BYTES sent, which the sender keeps.  On 
 many bytes they have sent and received, and resend the difference.  The caller notices only the delay.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

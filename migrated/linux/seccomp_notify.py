@@ -6,8 +6,6 @@ begins: `start_intercepted` starts a program under it.
 Sources: seccomp(2), seccomp_unotify(2).
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Messages between a jail's supervisor and its subreaper: one JSON object, plus descriptors, per SEQPACKET packet."""
 
-from __future__ import annotations
-
 import array
 import json
 import socket

@@ -5,8 +5,6 @@ otherwise the kernel tunes them.
 Sources: socket(7), tcp(7), ip(7), ipv6(7), unix(7).
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import socket

@@ -4,8 +4,6 @@ A shim has its own session, a cleared environment, absolute paths and only the t
 by a zygote that has its code loaded.  The daemon watches it through a pidfd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -18,6 +16,7 @@ import msgspec
 from migrated.linux import process_title
 from migrated.linux.poll import until_readable
 from migrated.linux.zygote_process import ZygoteProcess, start_zygote
+from omprotocol import linux_calls
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -74,7 +73,7 @@ class Shims:
                 os.close(ours_in)
                 ours_in = -1
                 line = await _first_line(ours_out)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             self._drop_zygote()
         finally:
             for descriptor in (theirs_in, ours_in, theirs_out, ours_out):
@@ -83,7 +82,7 @@ class Shims:
         if not line:
             if pid in self._running:
                 with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(self._running[pid], signal.SIGKILL)
+                    linux_calls.pidfd_send_signal(self._running[pid], signal.SIGKILL)
             raise MosixError("shim-failed", f"The {name} shim did not start: see the system log.", 255)
         reply_line = line.decode(errors="replace").strip()
         if reply_line.startswith(REFUSED):
@@ -105,7 +104,7 @@ class Shims:
     def watch(self, pid: int, ended: Callable[[], None]) -> None:
         """Call `ended` when the shim `pid`, of this daemon or an earlier one, is gone."""
         try:
-            pidfd = os.pidfd_open(pid)
+            pidfd = linux_calls.pidfd_open(pid)
         except ProcessLookupError:
             ended()
             return
@@ -120,7 +119,7 @@ class Shims:
         """Send a signal to a shim that is being watched.  Does nothing for any other PID."""
         if pid in self._running:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._running[pid], signo)
+                linux_calls.pidfd_send_signal(self._running[pid], signo)
 
     def close(self) -> None:
         """End the zygote and stop watching.  The shims keep running."""

@@ -4,8 +4,6 @@ It is a software perf event that counts nothing, so it needs no performance coun
 Source: `context_switch` and `wakeup_watermark` in perf_event_open(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import mmap

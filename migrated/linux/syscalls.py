@@ -1,11 +1,9 @@
-"""System calls that Python 3.11 lacks: namespaces, mounts, process control, and other processes' descriptors.
+"""System calls that Python lacks: mounts, process control, and other processes' descriptors.
 
 The wrappers are thin and synchronous, and raise OSError with the errno and the object of the call.  They use the C
 library that the interpreter has already loaded, so nothing here loads a file after import.  That matters in the jail,
 where the file system is no longer this node's own.
 """
-
-from __future__ import annotations
 
 import contextlib
 import ctypes
@@ -15,16 +13,11 @@ from collections.abc import Iterator
 
 from migrated.linux.libc import libc
 from migrated.linux.procfs import status_field
+from omprotocol import linux_calls
 
 _CAPABILITY_VERSION_3 = 0x20080522
 CAP_SYS_ADMIN = 21
 CAP_SYS_RESOURCE = 24
-CLONE_FS = 0x00000200
-CLONE_NEWNS = 0x00020000
-CLONE_NEWUTS = 0x04000000
-CLONE_NEWIPC = 0x08000000
-CLONE_NEWPID = 0x20000000
-CLONE_NEWNET = 0x40000000
 
 MS_RDONLY = 1
 MS_NOSUID = 2
@@ -56,16 +49,6 @@ def _check(result: int, what: str) -> int:
         number = ctypes.get_errno()
         raise OSError(number, f"{what}: {os.strerror(number)}")
     return result
-
-
-def unshare(flags: int) -> None:
-    """Put the caller (its future children for CLONE_NEWPID) into new namespaces."""
-    _check(libc.unshare(ctypes.c_int(flags)), f"unshare {flags:#x}")
-
-
-def set_namespace(fd: int, kind: int) -> None:
-    """Move the calling thread into the namespace that `fd` refers to.  `kind` is a CLONE_NEW* flag."""
-    _check(libc.setns(ctypes.c_int(fd), ctypes.c_int(kind)), f"setns {kind:#x}")
 
 
 def set_effective_capabilities(mask: int) -> None:
@@ -152,7 +135,7 @@ def pidfd_getfd(pidfd: int, fd: int) -> int:
 
 def copy_descriptor(pid: int, fd: int) -> int:
     """Duplicate descriptor `fd` of process `pid`.  Both share the open file description."""
-    pidfd = os.pidfd_open(pid)
+    pidfd = linux_calls.pidfd_open(pid)
     try:
         return pidfd_getfd(pidfd, fd)
     finally:

@@ -3,8 +3,6 @@
 `OPENMOSIX_SHIM_LOG` names a file to log to instead (virtual clusters have no syslog).
 """
 
-from __future__ import annotations
-
 import logging
 import logging.handlers
 import os

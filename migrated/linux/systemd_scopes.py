@@ -5,8 +5,6 @@ asks for its own pair, so it never joins a scope that systemd is about to remove
 Sources: systemd.scope(5), systemd-run(1), https://systemd.io/CGROUP_DELEGATION.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -3,8 +3,6 @@
 Source of the fields: struct tcp_info in include/uapi/linux/tcp.h.
 """
 
-from __future__ import annotations
-
 import fcntl
 import socket
 import struct

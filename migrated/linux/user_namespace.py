@@ -8,8 +8,6 @@ owner, and lets the shim follow the guest's links in /proc while it acts as that
 so no restriction of unprivileged user namespaces applies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno
@@ -22,10 +20,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from migrated.linux import fs_syscalls, private_uid, syscalls
+from migrated.linux import fs_syscalls, private_uid
 from migrated.linux.libc import libc, libc_holding_gil, syscall_holding_gil
 
-_CLONE_NEWUSER: Final = 0x1000_0000
 _CLONE_CHILD_CLEARTID, _CLONE_CHILD_SETTID = 0x20_0000, 0x100_0000
 _SYS_CLONE, _SYS_SETRESUID = 56, 117
 _PR_GET_DUMPABLE, _PR_GET_TID_ADDRESS = 3, 40
@@ -69,7 +66,7 @@ def fork_into_new(others: int) -> int:
     """
     if threading.active_count() > 1:
         raise OSError(errno.EDEADLK, "no user namespace can be created once the shim has threads")
-    return _mapped_child(lambda: _clone(_CLONE_NEWUSER | others))
+    return _mapped_child(lambda: _clone(os.CLONE_NEWUSER | others))
 
 
 def open_new() -> int:
@@ -78,7 +75,7 @@ def open_new() -> int:
 
     def fork() -> int:
         if (child := os.fork()) == 0:
-            syscalls.unshare(_CLONE_NEWUSER)
+            os.unshare(os.CLONE_NEWUSER)
         return child
 
     with open(release, "rb") as released, open(hold, "wb") as held:

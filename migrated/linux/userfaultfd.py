@@ -3,8 +3,6 @@
 Sources: userfaultfd(2), ioctl_userfaultfd(2), Documentation/admin-guide/mm/userfaultfd.rst.
 """
 
-from __future__ import annotations
-
 import array
 import fcntl
 import os

@@ -4,8 +4,6 @@ A daemon's first zygote is forked from it, so that the modules that both need ar
 interpreter, because by then the daemon has threads and the cluster key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -19,6 +17,7 @@ from typing import NoReturn
 
 from migrated.linux.process_title import erase_initial_environment, set_title
 from migrated.linux.syscalls import close_descriptors_except
+from omprotocol import linux_calls
 
 _PASSED_ON = (
     "OPENMOSIX_CRIU_DIR",
@@ -36,7 +35,7 @@ class ZygoteProcess:
 
     def __init__(self, pid: int, requests: socket.socket, reap: Callable[[], object]) -> None:
         self.pid, self.requests, self._reap = pid, requests, reap
-        self._pidfd = os.pidfd_open(pid)
+        self._pidfd = linux_calls.pidfd_open(pid)
         self._asked = self.answers = 0
         requests.setblocking(False)
 
@@ -54,7 +53,7 @@ class ZygoteProcess:
         """Kill and reap the zygote.  The shims keep running."""
         self.requests.close()
         with contextlib.suppress(ProcessLookupError, ChildProcessError):  # init reaps it if the daemon has detached
-            signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+            linux_calls.pidfd_send_signal(self._pidfd, signal.SIGKILL)
             self._reap()
         os.close(self._pidfd)
 

@@ -7,8 +7,6 @@ up to 1 TiB.  /proc does not show a protection key that no mapping uses.  Such a
 its first use causes a recall.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Collection, Container, Iterable, Sequence

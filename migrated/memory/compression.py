@@ -7,20 +7,13 @@ A frame is padded, because its exact size would let a listener test guesses of a
 Rounding alone would not do: with some filling, that data puts the frame just at a step.  So random amounts are added.
 """
 
-from __future__ import annotations
-
 import secrets
-import sys
 import time
 from collections.abc import Callable
+from compression import zstd
 from typing import Final
 
 from migrated.linux.tcp_info import TcpProgress
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 _LEVEL: Final = 1
 """The negative levels are hardly faster on the memory of interpreters, and leave up to half as much again."""

@@ -1,7 +1,5 @@
 """Writes to protected pages that must wait until the tracer can make them.  See ptrace/protected_pages.py."""
 
-from __future__ import annotations
-
 import errno
 from collections import deque
 

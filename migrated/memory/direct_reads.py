@@ -6,8 +6,6 @@ every thread has left the read that it may have been in.  Asynchronous reads bel
 waits while the process has a ring for them.  Such a ring is new, since the survey refuses it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -5,8 +5,6 @@ can only fail allocations, and reports no usage without the page cache.  So a sh
 has just seen could be used up.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -5,8 +5,6 @@ current.  Pages that processes share since a fork are sent once, as a parent sna
 shared.  The rest is written directly into the copy.  A MemoryPlan among the images tells the receiver which is which.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Decides how the memory of a running tree will be sent, and which mappings are copied before the freeze."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ The machine limits it, and so does each cgroup above a process.  A group is full
 kernel throttles it.  The page cache counts as free, since the kernel can reclaim it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple

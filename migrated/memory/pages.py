@@ -3,8 +3,6 @@
 Source: Documentation/admin-guide/mm/pagemap.rst, PAGEMAP_SCAN(2const).
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import functools

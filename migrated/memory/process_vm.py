@@ -4,8 +4,6 @@ process_vm_readv(2) and process_vm_writev(2) respect page protections.  What the
 /proc/PID/mem, which copies every page twice, and ignores protections at least for a tracer.
 """
 
-from __future__ import annotations
-
 import array
 import ctypes
 import errno

@@ -4,8 +4,6 @@ Images are used for a tree with much shared or locked memory, which a dump canno
 guest shim's event loop; blocking work is done in a separate process or in threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -5,15 +5,13 @@ Nothing here changes what the tree computes, and `close` ends all of it.  See do
 Pages of zeros are not sent.  A page that a child shares with its parent since a fork is sent for the parent only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from migrated.core import precopy_policy as policy
 from migrated.core.errors import ProcessGone
@@ -35,7 +33,6 @@ ROUNDS: Final = "rounds"
 """The purpose of the page stream that carries them."""
 _REPORT_S, _POLL_S = 0.2, 0.004
 _READS_TIMEOUT_S: Final = scaled(15.0)
-_Result = TypeVar("_Result")
 
 
 class RoundsCarrier(Protocol):
@@ -55,7 +52,7 @@ class RoundsCarrier(Protocol):
     def finish(self) -> None:
         """After the last round."""
 
-    async def in_thread(self, work: Callable[[], _Result]) -> _Result:
+    async def in_thread[Result](self, work: Callable[[], Result]) -> Result:
         """Run `work`, which blocks."""
 
 

@@ -7,8 +7,6 @@ or rewritten the page, and a process that moves without those it shares with.
 At home, the deputy of such a process keeps what it shares with its parent, so that a return makes no copy of that.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -86,7 +84,7 @@ def multiplying_reason(pids: Collection[int]) -> Reason:
     while True:
         try:
             added_bytes = _excess_bytes(pids)
-        except (ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):
+        except ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError:
             if len(living := [pid for pid in pids if anonymous_bytes(pid)]) == len(pids):
                 return NO_REASON  # one has just started another program
             pids = living

@@ -4,8 +4,6 @@ It mirrors each process's address space in blocks of the shim's own memory, so a
 older one.  The shim's children do not inherit it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import threading

@@ -20,8 +20,6 @@ page-aligned: at a small offset the kernel takes twice as long to copy them.
 The methods block.  `end`, called from another thread, makes them raise OSError.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hmac
@@ -37,7 +35,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple, Protocol, Self, TypeVar
+from typing import Final, NamedTuple, Protocol, Self
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, AESOCB3
@@ -83,7 +81,6 @@ _BUFFER_BYTES: Final = RECORD_BYTES + (32 << 10)
 _ZERO_PAGE: Final = bytes(PAGE_BYTES)
 _NOT_TAKEN: Final = "the other node takes no more of its memory"
 _NOT_ARRIVING: Final = "its memory has stopped arriving"
-_Result = TypeVar("_Result")
 ReadSibling = Callable[[int, Sequence[Run], memoryview], bool]
 """Reads these runs of the sibling with this PID at home into the buffer.  Returns False if that is not possible."""
 
@@ -234,7 +231,7 @@ class PageStream:
             with contextlib.suppress(OSError):
                 connection.socket.shutdown(socket.SHUT_RDWR)  # close() would not wake a blocked thread
 
-    async def in_thread(self, work: Callable[[], _Result]) -> _Result:
+    async def in_thread[Result](self, work: Callable[[], Result]) -> Result:
         """Run `work`, which uses this stream, in a thread.  Cancellation breaks off the transfer and waits for it."""
         running = asyncio.ensure_future(asyncio.to_thread(work))
         try:
@@ -411,7 +408,7 @@ class _Connection:
                 raise StreamBroken("its memory did not arrive")
             slot = slot[count:]
 
-    def _unless_stalled(self, call: Callable[[], _Result], why_stalled: str) -> _Result:
+    def _unless_stalled[Result](self, call: Callable[[], Result], why_stalled: str) -> Result:
         end_s = time.monotonic() + (self._stall_s or math.inf)
         while True:
             try:

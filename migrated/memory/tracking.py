@@ -12,8 +12,6 @@ Sources: Documentation/admin-guide/mm/pagemap.rst and soft-dirty.rst, PAGEMAP_SC
 With soft-dirty bits, a mapping that grows counts as written throughout, and so does a huge page after one write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The modes of a file server, and the few values that go with one. Plain data."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Guest shims learn the mount point from a file in the run directory. Nothing here
 its server may be dead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Looks up the paths that home has renamed or removed, so that the host's kernel corrects its cache."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ cancelled.  It has no symbol, and is written in C.  So it is found as the caller
 following its branches and its registers.  Source: nptl/cancellation.c and x86_64/syscall_cancel.S of glibc.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections import defaultdict

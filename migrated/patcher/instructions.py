@@ -1,7 +1,5 @@
 """Decodes x86-64 code, and copies it to another address.  Pure."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Tells which mappings of a process are its C library."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -4,8 +4,6 @@ A *numbered site* is `mov eax, NUMBER`, instructions that only prepare the argum
 glibc has *common sites*, which make calls of any number: syscall(2), and those of cancellation.py.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator

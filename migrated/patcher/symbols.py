@@ -3,8 +3,6 @@
 Sources: elf(5); the layout of DT_GNU_HASH in glibc's elf/dl-lookup.c.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Final

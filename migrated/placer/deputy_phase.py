@@ -6,8 +6,6 @@ The jobs of one host share one port for pages, so they take turns with their poi
 while a file that it has open or mapped is locked by any job of that host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -8,8 +8,6 @@ pipe is held.  Output to a file is not, so a warning in `make -j > log 2>&1` app
 has changed no file is recovered even if its file server has died.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

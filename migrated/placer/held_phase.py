@@ -15,8 +15,6 @@ If SIGKILL ends the held process, only the root is killed on the host.  Its orph
 the fence closes (`migrated.home.fence`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import signal

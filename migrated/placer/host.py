@@ -3,8 +3,6 @@
 If the link ends, its jobs are recovered or lost.  An idle one is closed, and the standing jail then goes away.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

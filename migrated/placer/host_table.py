@@ -3,8 +3,6 @@
 The daemon asks for the first jail on a host.  The other is added when a job needs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Whatever fails before the commit, the process is released and runs its program a
 kills it, unless the host says that the program never ran, or the job can be recovered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -161,7 +159,7 @@ class JobAtHome:
         with contextlib.closing(phase):
             try:
                 await phase.begin(self._held, dispatcher)
-            except (ProcessGone, ProcessVanished):
+            except ProcessGone, ProcessVanished:
                 _log.debug("placer.killed_early", extra={"pid": home.pid})
             else:
                 self._phase = phase

@@ -1,7 +1,5 @@
 """The state of one placed job at home.  It is that of a home shim, so that the same code can serve and recall it."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import cast

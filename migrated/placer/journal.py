@@ -1,7 +1,5 @@
 """The journal of placed jobs.  Its records serve only to end the deputies of a placer that has died."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

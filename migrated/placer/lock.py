@@ -1,7 +1,5 @@
 """The exclusive control of a placed process: by ptrace while it is held, and by the per-process lock afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Passes the lock requests of a standing jail's file server to the jobs whose deputies take record locks."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from migrated.core.file_locks import LockOperation, LockReply, LockRequest

@@ -3,8 +3,6 @@
 It prints "ready" once its request socket accepts connections, and does not depend on the daemon after that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """Searches home for files that are mapped for writing, when a job starts or a server asks.  See `MappedForWriting`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

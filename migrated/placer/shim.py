@@ -3,8 +3,6 @@
 It takes caught processes from the catcher and requests from the daemon.  It exits when it has no job and no host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

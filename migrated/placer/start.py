@@ -1,7 +1,5 @@
 """The start of a placed job, up to the commit: take its descriptors, and have the host fork a process for it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Final
@@ -51,7 +49,7 @@ async def take_resources(home: JobState, session: HostSession, profile: ProgramP
         for kind in home.kinds:
             kind.describe(prepare, move)
         check_spare_descriptors()
-    except (ProcessVanished, ProcessLookupError):
+    except ProcessVanished, ProcessLookupError:
         raise StaysHome(NotPlaced.START_ENDED()) from None
     except OSError as error:
         raise StaysHome(NotPlaced.START_UNREADABLE(error=error.strerror or str(error))) from None

@@ -3,8 +3,6 @@
 They share one host, whereas at home each could be placed or moved.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.wire.messages import UsageReport

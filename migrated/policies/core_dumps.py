@@ -5,8 +5,6 @@ limit.  Its own stays with its deputy, and it comes home before it reads or chan
 socket (Linux 6.16), so a host whose pattern names one takes no guests.  Source: fs/coredump.c of Linux.
 """
 
-from __future__ import annotations
-
 import contextlib
 import resource
 from collections.abc import AsyncIterator

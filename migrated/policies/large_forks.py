@@ -4,8 +4,6 @@ A restore in place gives each process its own copy of the pages that it has shar
 table forks its workers at home, where they share it.  They can then leave one by one (`migrated.memory.sharing`).
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

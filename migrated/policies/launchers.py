@@ -4,8 +4,6 @@ The balancer moves the shell of a pipeline only to keep the stages together, and
 not weighed the shell's later commands.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from migrated.core.fork_rules import CLONE_THREAD, FORKS

@@ -5,8 +5,6 @@ MADV_MERGEABLE on arrival, and the marks are removed from everything that leaves
 of its own is left as it is.  Source: Documentation/admin-guide/mm/ksm.rst.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 from collections.abc import AsyncIterator

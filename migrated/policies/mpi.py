@@ -1,7 +1,5 @@
 """Adds to the refusal of an MPI rank that shares memory what would prevent it."""
 
-from __future__ import annotations
-
 import contextlib
 
 from migrated.core.reasons.staying import Why

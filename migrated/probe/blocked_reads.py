@@ -3,8 +3,6 @@
 Read-only; uses /proc/PID/task/TID/syscall.  System call numbers and arguments are those of x86-64.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

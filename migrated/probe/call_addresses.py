@@ -3,8 +3,6 @@
 Source of the layouts: struct iovec, msghdr and mmsghdr of x86-64.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Device numbers are from Documentation/admin-guide/devices.txt.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from typing import Final, Literal

@@ -3,8 +3,6 @@
 Every reader raises OSError.  Source: proc_pid_fdinfo(5).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -5,8 +5,6 @@ character devices are reopened on the host.  The survey judges the other kinds.
 Never opens a descriptor of the process: uses only readlink, stat through /proc, and fdinfo.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """Which processes of this node have a file open or mapped.  Read-only, and never waits for a file system."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

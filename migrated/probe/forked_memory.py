@@ -3,8 +3,6 @@
 A restore in place writes each process's memory separately, so each gets its own copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

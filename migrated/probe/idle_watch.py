@@ -5,8 +5,6 @@ run since the one before.  That ends when the kernel reports that one runs, when
 is overdue.  Each check also lets all polls run once, so a change that nothing reports is noticed late, but not lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -17,6 +15,7 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.linux.switch_events import switch_event
 from migrated.probe.status import read_schedstat
+from omprotocol import linux_calls
 from omprotocol.rhythm import next_beat
 
 _log = logging.getLogger(__name__)
@@ -86,7 +85,7 @@ class IdleWatch:
         try:
             descriptors = [self._events.enter_context(switch_event(tid)) for tid in self._run_times]
             if parent:
-                descriptors.append(os.pidfd_open(parent))
+                descriptors.append(linux_calls.pidfd_open(parent))
                 self._events.callback(os.close, descriptors[-1])
             for fd in descriptors:
                 loop.add_reader(fd, self.end)

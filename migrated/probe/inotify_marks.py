@@ -1,7 +1,5 @@
 """The inotify watches of a process, read from /proc/PID/fdinfo."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import NamedTuple

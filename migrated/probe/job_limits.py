@@ -5,8 +5,6 @@ describe the size of the machine or container.  Read-only.
 Sources: Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

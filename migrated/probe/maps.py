@@ -3,8 +3,6 @@
 Only reads; raises ProcessGone when the process has ended, unless a function says otherwise.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os
@@ -289,7 +287,7 @@ def read_timers(pid: int) -> list[dict[str, str]]:
     timers: list[dict[str, str]] = []
     try:
         text = read_text(pid, "timers")
-    except (OSError, ProcessGone):
+    except OSError, ProcessGone:
         return []
     for line in text.splitlines():
         name, _, value = line.partition(":")

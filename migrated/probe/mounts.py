@@ -1,7 +1,5 @@
 """Which file systems the files of a process are on."""
 
-from __future__ import annotations
-
 import functools
 import select
 from typing import BinaryIO

@@ -3,8 +3,6 @@
 The home shim makes the sockets of a job that is away, so only the programs of the shim's own cgroup act on them.
 """
 
-from __future__ import annotations
-
 import os
 
 from migrated.core.packet_programs import passes_every_packet
@@ -17,7 +15,7 @@ def filtered_group(pid: int) -> str:
     """The name of the process's cgroup if that has or inherits a filter which the caller's lacks; otherwise ""."""
     try:
         group, programs = _programs_of(pid)
-    except (FileNotFoundError, ProcessLookupError):  # it has ended, or its group is outside this cgroup namespace
+    except FileNotFoundError, ProcessLookupError:  # it has ended, or its group is outside this cgroup namespace
         return ""
     if programs:
         programs = programs - _programs_of("self")[1]

@@ -1,7 +1,5 @@
 """Which processes outside a tree hold the same pipes, sockets or files."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

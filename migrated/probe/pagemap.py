@@ -1,7 +1,5 @@
 """Finds the private anonymous pages of a process, whether resident or swapped out.  Read-only."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -6,8 +6,6 @@ short-lived thread reads them in that namespace, while the caller waits.  No thr
 caller's own.  A process's chroot(2) does not shorten them.  Read-only.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence
@@ -16,7 +14,6 @@ from typing import Final
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import ProcessGone
-from migrated.linux import syscalls
 
 _READ_BYTES = 1 << 16
 LONG_PATH: Final = "/(long path)/"
@@ -83,9 +80,9 @@ def _read(directory: int, links: Sequence[str], texts: Sequence[str]) -> list[by
 
 def _read_in_its_namespace(pid: int, directory: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
     def read() -> list[bytes]:
-        syscalls.unshare(syscalls.CLONE_FS)  # the other threads keep their root
+        os.unshare(os.CLONE_FS)  # the other threads keep their root
         with open(f"/proc/{pid}/ns/mnt", "rb", buffering=0) as namespace:
-            syscalls.set_namespace(namespace.fileno(), syscalls.CLONE_NEWNS)
+            os.setns(namespace.fileno(), os.CLONE_NEWNS)
         return _read(directory, links, texts)
 
     with ThreadPoolExecutor(1) as thread:

@@ -3,8 +3,6 @@
 Reads the descriptors of every process on this machine, which takes milliseconds: use it sparingly.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -50,7 +48,7 @@ def is_only_awaited(pids: set[int], link: str) -> bool:
     """
     try:
         return all(_only_awaits(pid, number) for _, (pid, number) in descriptors_elsewhere(pids, {link}))
-    except (OSError, ProcessGone):  # a holder that has just closed it has not been waiting
+    except OSError, ProcessGone:  # a holder that has just closed it has not been waiting
         return False
 
 

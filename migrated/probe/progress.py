@@ -5,8 +5,6 @@ also uses when it polls or spins.  So progress is data that a helper has read, w
 from the other node.  See docs/dev/commit-protocol.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Checks the conditions under which a process and its descendants can move as a unit.  Read-only."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

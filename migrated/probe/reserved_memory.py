@@ -5,8 +5,6 @@ CRIU's dump takes 4 MB and about 20 ms for each GiB of private mappings, whether
 anonymous mapping without access and without pages.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import Final

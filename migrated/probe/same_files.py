@@ -5,8 +5,6 @@ change them during a move.  So the node that dumps adds a list of the files to t
 compares the copy with that list at the post-restore barrier.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import os

@@ -4,8 +4,6 @@ The main thread's entry also has the process's OOM score adjustment, core dump f
 by thread id; a thread without one has the defaults.  Nothing here fails: a node skips a setting that it cannot apply.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

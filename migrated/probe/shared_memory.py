@@ -1,7 +1,5 @@
 """Finds the processes outside a tree that map its shared memory, and names that memory for the user.  Read-only."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection

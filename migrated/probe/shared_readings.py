@@ -3,8 +3,6 @@
 A shared reading can be out of date, so it is for advice only.  The survey of a move shares nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
@@ -12,11 +10,10 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from migrated.probe.status import ProcessVanished
 
-_Result = TypeVar("_Result")
 KeysOfProcess = Callable[[int], Iterable[Hashable]]
 
 
@@ -31,7 +28,7 @@ class SharedReadings:
         self.cpu_s = 0.0
         """What the readings have cost so far."""
 
-    def run(self, survey: Callable[[], _Result]) -> _Result:
+    def run[Result](self, survey: Callable[[], Result]) -> Result:
         """Call `survey`, in which `read_once` and `possible_holders` use these readings."""
         token = _current.set(self)
         try:
@@ -40,11 +37,11 @@ class SharedReadings:
             _current.reset(token)
             self.of_this_survey.clear()
 
-    def result(self, read: Callable[..., _Result], *arguments: Hashable) -> _Result:
+    def result[Result](self, read: Callable[..., Result], *arguments: Hashable) -> Result:
         """What the first such call has returned."""
         if (key := (read, arguments)) not in self._results:
             self._results[key] = self._timed(read, *arguments)
-        result: _Result = self._results[key]
+        result: Result = self._results[key]
         return result
 
     def holders(self, keys_of: KeysOfProcess, wanted: AbstractSet[Hashable]) -> Iterator[int]:
@@ -67,7 +64,7 @@ class SharedReadings:
             if not wanted.isdisjoint(keys):
                 yield pid
 
-    def _timed(self, read: Callable[..., _Result], *arguments: Hashable) -> _Result:
+    def _timed[Result](self, read: Callable[..., Result], *arguments: Hashable) -> Result:
         without_s = self.cpu_s - time.thread_time()  # `read` may make shared readings of its own
         result = read(*arguments)
         self.cpu_s = without_s + time.thread_time()
@@ -77,17 +74,17 @@ class SharedReadings:
 _current: Final[ContextVar[SharedReadings | None]] = ContextVar("shared_readings", default=None)
 
 
-def read_once(read: Callable[..., _Result], *arguments: Hashable) -> _Result:
+def read_once[Result](read: Callable[..., Result], *arguments: Hashable) -> Result:
     """The result of `read`, which may be shared, and so must not be changed."""
     return read(*arguments) if (readings := _current.get()) is None else readings.result(read, *arguments)
 
 
-def read_once_per_survey(read: Callable[..., _Result], *arguments: Hashable) -> _Result:
+def read_once_per_survey[Result](read: Callable[..., Result], *arguments: Hashable) -> Result:
     """Like `read_once`, for what is too large to keep for every process."""
     results = {} if (readings := _current.get()) is None else readings.of_this_survey
     if (key := (read, arguments)) not in results:
         results[key] = read(*arguments)
-    result: _Result = results[key]
+    result: Result = results[key]
     return result
 
 

@@ -6,8 +6,6 @@ A process may vanish between two reads; each reader says what it raises then.
 Source of the field numbers: proc_pid_stat(5).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os
@@ -199,7 +197,7 @@ def swapped_bytes(pid: int) -> int:
     """The private memory of a process that is swapped out; 0 if it is gone."""
     try:
         return _kilobytes(status_field(pid, "VmSwap") or "0 kB")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
 
 

@@ -1,7 +1,5 @@
 """Waits until threads have stopped running."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

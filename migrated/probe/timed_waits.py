@@ -11,8 +11,6 @@ before another thread's earlier timeout, so it is made relative too.
 Source: /proc/PID/sched (se.exec_start), /proc/PID/syscall; the red zone of the System V ABI for x86-64.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """The result of surveying a process tree: facts, descriptors and the reasons against a move.  Pure."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds a thread of a process tree by the id that it has in its own PID namespace.  Only reads /proc."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Pages of files are left out where a function says so: the kernel can drop them, and home has the files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterator

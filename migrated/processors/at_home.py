@@ -4,8 +4,6 @@ The shim that restored them stays as their tracer, until they end, start another
 the run directory names that shim for each process.  The shim of the next move takes them over through its socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

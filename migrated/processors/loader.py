@@ -4,8 +4,6 @@ The loader measures that area once, at start.  A processor with more registers w
 Source: sysdeps/x86_64/dl-trampoline.h and sysdeps/x86/cpu-features.c of glibc.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import struct

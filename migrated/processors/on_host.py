@@ -5,8 +5,6 @@ A thread that a process of the tree wants to trace is given up to it.  If the re
 unless the job is placed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

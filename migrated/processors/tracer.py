@@ -11,8 +11,6 @@ times a second, and so still takes other signals.  The kernel sends a traced thr
 call that such a signal interrupts is restarted or completed.  For CRIU, the tracer detaches while the tree is frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes
@@ -25,7 +23,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.core.watched_threads import GROUP_STOPPED, WATCHED
@@ -54,7 +52,6 @@ _CAUGHT: Final = (signal.SIGILL, signal.SIGBUS)
 _FAULT_ADDRESS: Final = slice(16, 24)  # si_addr
 _RETRY_S: Final = 0.2
 """How often a waiting thread repeats its instruction.  It takes its signals in between."""
-_Result = TypeVar("_Result")
 
 
 class TracerOwner:
@@ -258,10 +255,10 @@ class SigillTracer:
     def has(self, tid: int) -> bool:
         return tid in self._threads
 
-    def run(self, work: Callable[[], _Result]) -> _Result:
+    def run[Result](self, work: Callable[[], Result]) -> Result:
         if threading.get_ident() == self._thread_id:
             return work()
-        result: Future[_Result] = Future()
+        result: Future[Result] = Future()
 
         def fill() -> None:
             try:

@@ -4,8 +4,6 @@ A move carries neither the tile registers nor the permission. The kernel reports
 itself, so the query is an injected system call. Source: Documentation/arch/x86/xstate.rst of Linux.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

@@ -5,8 +5,6 @@ it was entitled to, so the original can make the same changes through injected s
 error: it must never run at home with different credentials. Source: credentials(7), capabilities(7).
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

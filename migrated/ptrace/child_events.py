@@ -1,7 +1,5 @@
 """Shares SIGCHLD among the tracers of one process.  The event loop allows only one handler for a signal."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import weakref

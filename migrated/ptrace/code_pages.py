@@ -1,7 +1,5 @@
 """Pages of code that are added to a process, within reach of a relative jump from its C library."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 Source: proc(5), asm-generic/resource.h.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Mapping
 

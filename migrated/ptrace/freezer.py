@@ -12,8 +12,6 @@ systemd has not delegated that place to openMosix, but every alternative would h
 * A process that is stopped only by ptrace resumes if the tracer dies, and would then run beside its copy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@
 in madvise(2), PAGEMAP_SCAN(2const).
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import struct

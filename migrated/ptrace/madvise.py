@@ -4,8 +4,6 @@ They affect correctness: MADV_WIPEONFORK keeps the children of a program that us
 random numbers, and membarrier(2) fails unless the process has registered. Source: madvise(2), proc_pid_smaps(5).
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 from typing import Final

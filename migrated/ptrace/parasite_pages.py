@@ -1,7 +1,5 @@
 """Removes the memory and the descriptor of CRIU's parasite from a process, where an aborted dump has left them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -4,8 +4,6 @@ A deputy keeps its timers, disarmed, because before Linux 6.15 a deleted ID cann
 counts up. Every function needs a prepared thread and 128 bytes of scratch memory, and raises OSError or ProcessGone.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from collections.abc import Sequence

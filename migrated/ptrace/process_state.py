@@ -3,8 +3,6 @@
 Plain data, encoded as msgpack. Thread IDs and descriptor numbers are those that the body sees.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.core.msgpack_paths import decode, encode

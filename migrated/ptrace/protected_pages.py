@@ -5,8 +5,6 @@ Any other gets EIO, as for an address where nothing is mapped.  The process need
 Source: proc_mem_foll_force in fs/proc/base.c.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -16,7 +14,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import status_field
@@ -25,12 +23,11 @@ from migrated.ptrace.tracee import CALL_TIMEOUT_S, ptrace_request
 
 WriteMemory = Callable[[int, int, bytes], None]
 """Takes a PID, an address and the data."""
-_Result = TypeVar("_Result")
 _SEIZE: Final = 0x4206
 _POLL_S: Final = 0.0001
 
 
-def as_tracer(pid: int, access: Callable[[], _Result]) -> _Result:
+def as_tracer[Result](pid: int, access: Callable[[], Result]) -> Result:
     """Call `access` as the tracer of a process that has none, or that the calling thread traces.  Raises OSError.
 
     PTRACE_DETACH needs a stop, which a frozen process does not reach, and which interrupts a system call.  So a new
@@ -62,11 +59,11 @@ class TracingThread:
         with contextlib.suppress(RuntimeError):  # it runs none
             self._loop = asyncio.get_running_loop()
 
-    def run(self, pid: int, access: Callable[[], _Result]) -> _Result:
+    def run[Result](self, pid: int, access: Callable[[], Result]) -> Result:
         """Have it call `as_tracer`, and wait for the result."""
         if self._loop is None or threading.current_thread() is self._thread:
             return as_tracer(pid, access)
-        result: Future[_Result] = Future()
+        result: Future[Result] = Future()
 
         def fill() -> None:
             if result.set_running_or_notify_cancel():

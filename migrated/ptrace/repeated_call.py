@@ -1,7 +1,5 @@
 """Has one thread of a running process start its system call over, without the program noticing."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 
@@ -24,7 +22,7 @@ def repeat_call(tid: int, interrupt: Callable[[], None]) -> bool:
         if is_freezing(tid) or any(call.number in EXECS for _, call in syscalls_of_threads(tid)):
             return False
         tracee = Tracee(tid)
-    except (ProcessGone, ProcessVanished, PermissionError):
+    except ProcessGone, ProcessVanished, PermissionError:
         return False
     try:
         with contextlib.suppress(ProcessGone):

@@ -1,7 +1,5 @@
 """Adjust the registers of a moved thread so that its interrupted system call is restarted correctly. Pure."""
 
-from __future__ import annotations
-
 from migrated.core.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Registers
 from migrated.images.syscall_restart import (
     ALWAYS_INTERRUPTED,

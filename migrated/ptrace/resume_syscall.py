@@ -5,8 +5,6 @@ rewound to before its start, so a signal that arrived meanwhile would not interr
 would restart with its full timeout. Source: compel_get_task_regs of CRIU.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable
 

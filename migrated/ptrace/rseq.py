@@ -4,8 +4,6 @@ The kernel arranges that only if the thread executes nothing else, such as an in
 rseq and struct rseq_cs, include/uapi/linux/rseq.h.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 
@@ -24,6 +22,6 @@ def address_to_resume(read: Callable[[int, int], bytes], area: int, rip: int) ->
         if not section:
             return rip
         _, _, start, length, abort = struct.unpack("IIQQQ", read(section, 32))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return rip
     return int(abort) if start <= rip < start + length else rip

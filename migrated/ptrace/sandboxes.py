@@ -5,8 +5,6 @@ is made to call kcmp(2) on a new process of its own user.
 Sources: userspace-api/landlock.rst and admin-guide/syscall-user-dispatch.rst in Linux's documentation; prctl(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

@@ -1,7 +1,5 @@
 """Temporary memory in a traced process for the arguments and results of injected system calls."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -4,8 +4,6 @@ Frozen processes are seized, thawed and waited for in an order that lets none of
 released.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

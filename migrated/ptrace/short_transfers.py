@@ -5,8 +5,6 @@ on that. Stopping a thread, however, also ends the call with a partial count. Th
 /dev/zero or of random numbers. Source: pipe(7), signal(7); pipe_write, sk_wait_data and read_iter_zero of the kernel.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

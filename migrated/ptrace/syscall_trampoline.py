@@ -6,8 +6,6 @@ running handler may still return to it. Source: System V ABI for x86-64, A.2.1: 
 r11.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Takes pending signals away from a prepared thread.  Every function raises OSError or ProcessGone."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import struct

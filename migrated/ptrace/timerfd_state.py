@@ -3,8 +3,6 @@
 The original's timerfds kept running at home while the body read and set its own copies.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import time

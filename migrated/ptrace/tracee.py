@@ -8,8 +8,6 @@ All calls on a Tracee must come from the thread that created it. The traced thre
 method then raises ProcessGone. Every wait has a deadline.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno
@@ -19,7 +17,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
@@ -63,7 +61,6 @@ SYSCALL_INSTRUCTION = b"\x0f\x05"
 # A stopped thread performs an injected call at once; what takes longer is a hung file system.
 CALL_TIMEOUT_S = scaled(20.0)
 _REAP_TIMEOUT_S = scaled(2.0)
-_Result = TypeVar("_Result")
 
 
 class ThreadLender(Protocol):
@@ -72,7 +69,7 @@ class ThreadLender(Protocol):
     def has(self, tid: int) -> bool:
         """Whether it traces the thread."""
 
-    def run(self, work: Callable[[], _Result]) -> _Result:
+    def run[Result](self, work: Callable[[], Result]) -> Result:
         """Call `work` in the tracing thread, from any thread.  The remaining methods must be called in this way."""
 
     def catch_up(self) -> int:
@@ -335,7 +332,7 @@ class Tracee:
                 raise ProcessGone(self.tid)  # a write to a dead process returns 0, not an error
             done += count
 
-    def _in_tracing_thread(self, access: Callable[[], _Result]) -> _Result:
+    def _in_tracing_thread[Result](self, access: Callable[[], Result]) -> Result:
         """Call `access` in the only thread that may ignore page protections on any kernel."""
         return _lender.run(access) if _lender is not None and _lender.has(self.tid) else access()
 

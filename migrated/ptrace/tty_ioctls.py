@@ -1,7 +1,5 @@
 """Terminal ioctls that only a member of the terminal's session may make, injected into such a process."""
 
-from __future__ import annotations
-
 import struct
 import termios
 

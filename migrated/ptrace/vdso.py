@@ -4,8 +4,6 @@ The vdso that the program calls may be a proxy that jumps to the real one (see c
 raises OSError or ProcessGone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Its memory needs no care, since that is its parent's.  The list is closed: a chi
 other way that the kernel shows is refused.
 """
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import os

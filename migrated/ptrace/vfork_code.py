@@ -4,8 +4,6 @@ The thread enters it with all signals blocked, as it cannot take any during a vf
 child's part of the stack.  Source: System V ABI for x86-64, A.2.1; Intel's Software Developer's Manual, volume 2.
 """
 
-from __future__ import annotations
-
 import signal
 import struct
 from collections.abc import Iterable, Sequence

@@ -8,8 +8,6 @@ The new child has another PID, which the parent has not been told yet.  Signals 
 dropped, as if they had been sent before the vfork.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import mmap

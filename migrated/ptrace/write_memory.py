@@ -1,7 +1,5 @@
 """Writing to the memory of a stopped process, whatever its protection, shared memory included."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 

@@ -1,7 +1,5 @@
 """Corrections of a finished dump for what has happened since the freeze: time has passed, and peers have acted."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

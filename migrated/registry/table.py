@@ -13,8 +13,6 @@ Where the order matters:
 * `files` before `inet`: dirty pages reach home before the network stops.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.policies.core_dumps import CORE_DUMPS

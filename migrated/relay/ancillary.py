@@ -1,7 +1,5 @@
 """Passed descriptors (SCM_RIGHTS) in the ancillary data of a unix socket."""
 
-from __future__ import annotations
-
 import array
 import os
 import socket

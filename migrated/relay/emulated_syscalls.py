@@ -4,8 +4,6 @@ The result is computed in a thread, because that may need a request to home.  Un
 which also reports any error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

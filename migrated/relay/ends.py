@@ -5,8 +5,6 @@ of bytes is in flight; the Sink acknowledges what it has written with `Taken`.  
 description of the process itself: callers pass in separate descriptions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl
@@ -147,7 +145,7 @@ class Source:
             self._order.note_read(self)
         try:
             data = self._read()
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             self._was_full = False
             return False
         if data:
@@ -304,7 +302,7 @@ class Sink:
         while self._buffer:
             try:
                 count = self._write(self._buffer[0])
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 self._watch(True)
                 return
             except OSError:

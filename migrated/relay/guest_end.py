@@ -1,7 +1,5 @@
 """The host's end of one relay, including the input that the body has not read yet."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -5,8 +5,6 @@ other.  The shim closes its copy of the body's end once the body has it, so that
 noticed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Watches the processes at home that have a pipe or socket which the shim gave to a returning tree."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

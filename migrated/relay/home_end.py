@@ -1,7 +1,5 @@
 """Home's end of one relay, and helpers that query a relayed socket."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

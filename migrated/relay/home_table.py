@@ -6,8 +6,6 @@ shell.  The table survives a change of host: `detach` keeps what the last guest 
 at home yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

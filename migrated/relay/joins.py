@@ -4,8 +4,6 @@ If other processes read the old socket too, the shim takes from it only what the
 away (`read_on_demand`).  File status flags are never changed, since those processes share them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The messages of relays: bytes, flow control, ends, and input that processes at home may read too.  Pure."""
 
-from __future__ import annotations
-
 import enum
 
 from migrated.linux.socket_options import Option

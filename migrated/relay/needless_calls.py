@@ -3,8 +3,6 @@
 They are slow, and a signal can make them fail with EINTR.  If either matters, the tree is recalled as a precaution.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 from collections.abc import Mapping

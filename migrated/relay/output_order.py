@@ -5,8 +5,6 @@ the order in which they became readable.  Before it changes to another output, a
 file, home must confirm that it has written the earlier output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ In packet mode a page is a packet.  In any pipe, a write of at most PIPE_BUF byt
 by page keeps it atomic among other writers at home, as pipe(7) requires.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import math

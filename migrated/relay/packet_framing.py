@@ -1,7 +1,5 @@
 """Length-prefixed framing of packets in a byte string.  Pure."""
 
-from __future__ import annotations
-
 import struct
 
 _LENGTH = struct.Struct("=I")

@@ -3,8 +3,6 @@
 Packet mode is switched off during a dump, and the packets are sent separately from the images.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl
@@ -18,6 +16,7 @@ from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.status import ProcessVanished
 from migrated.probe.tree import PIPES, Survey
+from omprotocol import linux_calls
 
 _SPLICE_F_NONBLOCK = 2
 _READ_BYTES = 64 << 10
@@ -93,7 +92,7 @@ def _copies(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[list[i
     with contextlib.ExitStack() as held:
         copies = []
         for pipe in pipes:
-            pidfd = os.pidfd_open(pids[pipe.pid])
+            pidfd = linux_calls.pidfd_open(pids[pipe.pid])
             held.callback(os.close, pidfd)
             copies.append(pidfd_getfd(pidfd, pipe.number))
             held.callback(os.close, copies[-1])

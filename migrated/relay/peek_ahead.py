@@ -5,8 +5,6 @@ unread would be lost to the other readers.  So while no other process can read t
 body gets a copy of the data, and home removes from the pipe only what the body has read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Intercepted system calls that wait for their answer, each in its own task."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -9,8 +9,6 @@ than it is given, and the others would miss the rest.  So it is recalled, unless
 only wait for it, or make's jobserver.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Access to pipes and terminals through new open file descriptions, so that shared ones keep their flags."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -8,8 +8,6 @@ No relay carries passed descriptors: a process that is away is recalled before i
 be recalled to receive them, the connection ends for both sides.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -4,8 +4,6 @@ They must be in that namespace because CRIU looks for the body's sockets there a
 socket that the body already has.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

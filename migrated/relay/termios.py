@@ -6,8 +6,6 @@ the body has set it, and `without_returns` undoes its effect.  When the body cha
 them for the home terminal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

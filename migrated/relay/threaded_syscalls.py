@@ -3,8 +3,6 @@
 A compiler run makes some twenty such calls.  A ThreadPoolExecutor would cost about as much as answering them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -3,8 +3,6 @@
 Both functions return how to handle a message, why it voids the point, or None if they have no rule for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

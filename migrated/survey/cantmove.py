@@ -1,7 +1,5 @@
 """What the `cantmove` file and the commands show of processes that are at home.  A move makes a survey of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

@@ -5,8 +5,6 @@
 their root, so a resource shared only among them can move too.  The survey only reads, and is safe on any process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from functools import partial

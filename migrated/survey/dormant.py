@@ -4,8 +4,6 @@ A forked worker has all descriptors of its parent, such as those of an event loo
 resources/dormant/ leaves them at home.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable

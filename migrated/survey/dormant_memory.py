@@ -3,8 +3,6 @@
 resources/dormant_memory/ leaves it at home.  The choice only predicts that a move pays: any access away is caught.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection

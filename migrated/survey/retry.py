@@ -1,7 +1,5 @@
 """Repeats a survey until it is reliable: while a tree starts programs, reasons to refuse it come and go."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence
@@ -88,5 +86,5 @@ def _has_ended(pid: int) -> bool:
     try:
         fields = stat_fields(pid)
         return fields.state in "ZX" and fields.num_threads <= 1  # otherwise only its main thread has ended
-    except (ProcessVanished, OSError):
+    except ProcessVanished, OSError:
         return True

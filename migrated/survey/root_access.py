@@ -4,8 +4,6 @@ CRIU looks up every open file, mapping and working directory by path as root, an
 rest of the survey this contacts the file's server and may block: never call it in the daemon's loop.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ signal that it did not block before, as it does in any handler without SA_NODEFE
 Source: struct sigcontext in arch/x86/include/uapi/asm/sigcontext.h of Linux.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ A tree stands still for a time that grows with its size.  Beyond the limits a mo
 limit of CRIU or the kernel, and only after it has frozen the tree.  They never keep a tree from coming home.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import Final

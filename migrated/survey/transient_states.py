@@ -1,7 +1,5 @@
 """Detects transient states, in which a frozen tree cannot be dumped but which end by themselves.  Only reads."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Finds what a process has asked of its kernel that would not hold on another node.  Only reads."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

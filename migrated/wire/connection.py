@@ -5,8 +5,6 @@ everything else a shim does for a packet.  Here input stays encrypted until a fr
 the callback that received it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -6,8 +6,6 @@ removed, for at most HOLD_LIMIT_S.  Meanwhile the test can kill processes, cut l
 A step that asks `is_failing` fails while the file `S.fails` exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -3,8 +3,6 @@
 None is an effect: a recovery ends the deputies that its point lacks, and forks those that are missing.
 """
 
-from __future__ import annotations
-
 from migrated.wire.messages import Delivery, Message
 
 

@@ -1,7 +1,5 @@
 """Encodes and decodes messages.  A frame is a four-byte length and one tagged MessagePack map.  Pure."""
 
-from __future__ import annotations
-
 import functools
 import operator
 from typing import Any

@@ -1,7 +1,5 @@
 """Sends CRIU images over a link in several messages: with unread socket data they can be many megabytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from migrated.wire.message_link import MessageLink

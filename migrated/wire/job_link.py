@@ -1,7 +1,5 @@
 """Divides a standing link into one link for each job, so that the code for ordinary guests can serve placed ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

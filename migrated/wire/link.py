@@ -5,8 +5,6 @@ bounded.  Each end keeps the messages that the other has not acknowledged.  Befo
 link.  After Go, home reconnects, both ends state how many messages they have received, and each resends the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl
@@ -238,7 +236,7 @@ class Link(MessageLink):
                 await self.caught_up()
                 self._say_goodbye()
                 await self._connection.finish()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             self.close()
 
     def _say_goodbye(self) -> None:

@@ -1,7 +1,5 @@
 """Messages that manage the link itself.  They are never sent to a peer of protocol 1.  Pure."""
 
-from __future__ import annotations
-
 from migrated.wire.messages import Message
 
 

@@ -3,8 +3,6 @@
 A shim leaves one file per job in the run directory, so that nothing is missed while the daemon is down.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

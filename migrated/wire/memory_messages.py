@@ -1,7 +1,5 @@
 """The messages by which home directs a pre-copy whose source is a host, and those that bring files in memory."""
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.wire.messages import Message

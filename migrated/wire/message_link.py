@@ -1,7 +1,5 @@
 """What the code that serves a job needs of its link: a `Link` of its own, or a `JobLink` on a standing link."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Protocol

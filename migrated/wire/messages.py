@@ -4,10 +4,8 @@ A resource kind defines its own messages and sections in its folder.  The host i
 else: every field that reaches the kernel at home is checked where it is used.  Pure.
 """
 
-from __future__ import annotations
-
 import enum
-from typing import Any, ClassVar, TypedDict, TypeVar, cast
+from typing import Any, ClassVar, TypedDict, cast
 
 import msgspec
 
@@ -71,9 +69,6 @@ class Section(msgspec.Struct):
     carriers: ClassVar[tuple[type[Sectioned], ...]]
 
 
-_Section = TypeVar("_Section", bound=Section)
-
-
 class Sectioned(Message, dict=True):
     """A message to which resource kinds add their sections."""
 
@@ -82,9 +77,9 @@ class Sectioned(Message, dict=True):
         """The sections of this message, by class."""
         return cast("dict[type[Section], Section]", vars(self).setdefault("_sections", {}))
 
-    def section(self, kind: type[_Section]) -> _Section:
+    def section[SectionT: Section](self, kind: type[SectionT]) -> SectionT:
         """Return this message's section of class `kind`, with default values if the sender added none."""
-        return cast("_Section", self.sections.get(kind) or kind())
+        return cast("SectionT", self.sections.get(kind) or kind())
 
     def add(self, section: Section) -> None:
         """Add `section` to this message."""

@@ -1,7 +1,5 @@
 """The offer that a home shim sends to a node's daemon, and the reservation that results from its answer."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

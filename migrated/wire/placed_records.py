@@ -6,8 +6,6 @@
 A job is an empty file, so one system call lists all.  A directory counts only while the shim in its record lives.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -53,7 +51,7 @@ class ShimRecord(msgspec.Struct, frozen=True):
         """Whether that shim still runs."""
         try:
             fields = stat_fields(self.shim_pid)
-        except (ProcessVanished, OSError):
+        except ProcessVanished, OSError:
             return False
         return fields.state not in "ZX" and fields.start_ticks == self.shim_start_ticks
 
@@ -193,7 +191,7 @@ def read_usage(directory: Path) -> JailUsage:
     """The usage of the standing jail in `directory`; zero if there is none."""
     try:
         return JailUsage(*_USAGE.unpack_from((directory / "usage").read_bytes()))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return JailUsage()
 
 

@@ -11,8 +11,6 @@
 From then on ForJob carries the messages of an ordinary guest.  Failed can also follow Go, if execve(2) fails.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

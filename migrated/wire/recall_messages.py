@@ -1,7 +1,5 @@
 """The messages of a recall."""
 
-from __future__ import annotations
-
 from migrated.core.file_locks import LockTarget
 from migrated.core.recall import Cause
 from migrated.wire.messages import Message

@@ -1,7 +1,5 @@
 """What a guest shim must know of each relay that it builds.  Plain data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Literal
 
 import msgspec

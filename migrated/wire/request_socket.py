@@ -4,15 +4,13 @@ A line is one JSON object.  It passes through the `json` module, because msgspec
 that stand for the bytes of a name which is not UTF-8.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -25,7 +23,6 @@ _log = logging.getLogger(__name__)
 SOCKET_NAME: Final = "control"
 """The socket's name in the shim's directory."""
 _ANSWER_BYTES: Final = 1 << 20
-_Result = TypeVar("_Result")
 
 
 def encode_line(message: msgspec.Struct) -> bytes:
@@ -44,7 +41,7 @@ def decode_request(line: bytes) -> ShimRequest:
     return request
 
 
-def decode_reply(line: bytes, result: type[_Result]) -> ProgressLine | AnswerLine[_Result]:
+def decode_reply[Result](line: bytes, result: type[Result]) -> ProgressLine | AnswerLine[Result]:
     """Decode a shim's line, whose result has the type `result`.  Raises like `decode_request`."""
     fields = json.loads(line)
     if isinstance(fields, dict) and "progress" in fields:
@@ -52,9 +49,9 @@ def decode_reply(line: bytes, result: type[_Result]) -> ProgressLine | AnswerLin
     return msgspec.convert(fields, AnswerLine[result], str_keys=True)  # type: ignore[valid-type]
 
 
-async def send_request(
-    work_dir: Path, request: ShimRequest | PlacerRequest, result: type[_Result], progress: ReportProgress | None = None
-) -> AnswerLine[_Result] | None:
+async def send_request[Result](
+    work_dir: Path, request: ShimRequest | PlacerRequest, result: type[Result], progress: ReportProgress | None = None
+) -> AnswerLine[Result] | None:
     """Send `request` to the shim in `work_dir`.  Returns None if there is no shim or it exits without an answer.
 
     Waits as long as the shim lives; each step of a move has its own deadline there.  Raises like `decode_request`.
@@ -69,7 +66,7 @@ async def send_request(
     return None
 
 
-async def lines_from_shim(work_dir: Path, sent: bytes) -> AsyncGenerator[bytes, None]:
+async def lines_from_shim(work_dir: Path, sent: bytes) -> AsyncGenerator[bytes]:
     """Send `sent` to the shim in `work_dir`, and yield its lines.  They end when it is gone or cannot be reached."""
     with contextlib.suppress(OSError):
         reader, writer = await asyncio.open_unix_connection(work_dir / SOCKET_NAME, limit=_ANSWER_BYTES)

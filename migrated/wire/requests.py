@@ -4,10 +4,8 @@ A shim outlives upgrades and downgrades of its daemon, so tags and field names n
 fields with defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -17,8 +15,6 @@ from migrated.core.processor import Processor
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import MosixError
 from omprotocol.whereabouts import Whereabouts, locate
-
-_Result = TypeVar("_Result")
 
 
 class Destination(msgspec.Struct, frozen=True):
@@ -209,12 +205,12 @@ class ProgressLine(msgspec.Struct, frozen=True):
     progress: MoveProgress
 
 
-class AnswerLine(msgspec.Struct, Generic[_Result], frozen=True, omit_defaults=True):
+class AnswerLine[Result](msgspec.Struct, frozen=True, omit_defaults=True):
     """The last line: a result, or an error as `MosixError.to_wire` gives it.  `over`: the shim exits after it."""
 
     ok: bool
     over: bool
-    result: _Result | None = None
+    result: Result | None = None
     error: dict[str, Any] | None = None
 
     @property
@@ -222,7 +218,7 @@ class AnswerLine(msgspec.Struct, Generic[_Result], frozen=True, omit_defaults=Tr
         """Whether the process had already come home when the shim received the request."""
         return self.result is None and MosixError.from_wire(self.error).code == "at-home"
 
-    def value(self) -> _Result:
+    def value(self) -> Result:
         """Return the result, or raise the error as MosixError."""
         if self.result is None:
             raise MosixError.from_wire(self.error)

@@ -4,8 +4,6 @@ Connections are accepted as they come, and kept until their first bytes show one
 single connection, and no byte is consumed.  The kept ones are bounded in number and in age.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket
@@ -13,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from migrated.linux.poll import readable
 from omprotocol.timeouts import scaled
@@ -31,10 +29,11 @@ RECHECK_S: Final = 0.05
 """How often connections that have sent something else are looked at again: their first bytes may have come in parts."""
 _PEEK_BYTES: Final = 4096
 IsWanted = Callable[[bytes], bool]
-_Connection = TypeVar("_Connection")
 
 
-def crowding(pending: Mapping[_Connection, str], address: str, per_address: int = MAX_PER_ADDRESS) -> list[_Connection]:
+def crowding[Connection](
+    pending: Mapping[Connection, str], address: str, per_address: int = MAX_PER_ADDRESS
+) -> list[Connection]:
     """Those of the `pending` connections, with their addresses, of which one must go for a new one from `address`."""
     same = [connection for connection, origin in pending.items() if origin == address]
     return same if len(same) >= per_address else list(pending) if len(pending) >= MAX_PENDING else []

@@ -1,7 +1,5 @@
 """A placer's request that a node keep a standing jail, and what that node's daemon tells the new standing shim."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

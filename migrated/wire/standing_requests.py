@@ -1,7 +1,5 @@
 """The messages between the daemon and a placer.  Answers and rules are those of `migrated.wire.requests`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.catch.description import JobOwner

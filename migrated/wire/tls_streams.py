@@ -7,14 +7,11 @@ Both ends are authenticated by the cluster's certificates; the first message is 
 Everything here blocks, with a deadline, and must never run in an event loop.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl
 from collections.abc import Iterator
 from functools import partial
-from typing import TypeVar
 
 from migrated.linux.buffers import buffer
 from migrated.linux.poll import readable
@@ -36,7 +33,6 @@ TCP itself would wait up to two minutes between retransmissions.
 """
 _OUTAGE_PROBE_S = 2
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 2.0
-_Socket = TypeVar("_Socket", bound=socket.socket)
 _CHUNK_BYTES = 256 << 10
 _TLS_HANDSHAKE = b"\x16\x03"
 STALL_S = scaled(20.0)
@@ -87,7 +83,7 @@ def answer(listener: socket.socket, identity: Identity, home: int, expected: Hel
                 if peer_node(secure) == home and _first_message(secure) == expected:
                     secure.settimeout(None)
                     return secure
-            except (ssl.SSLError, OSError, ValueError, BadMessage):
+            except ssl.SSLError, OSError, ValueError, BadMessage:
                 pass  # not the expected peer, which may still connect
             (secure or plain).close()
     raise PeerUnreachable("peer-unreachable", f"Node {home} did not connect in time.", 5)
@@ -107,7 +103,7 @@ def tune(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
 
 
-def notice_outages(connection: _Socket) -> _Socket:
+def notice_outages[Socket: socket.socket](connection: Socket) -> Socket:
     """Have the connection fail after OUTAGE_S of silence, also while it is idle."""
     with contextlib.suppress(OSError):  # it has failed already, which its next use shows
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, OUTAGE_S // 2)

@@ -5,8 +5,6 @@ closed.  That holds at home (`migrated.mfs.protocol.request_order`), and on the 
 (`migrated.mfs.protocol.invalidation_order`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """How a process has ended that is not our child."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import struct

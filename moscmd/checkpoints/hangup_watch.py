@@ -4,8 +4,6 @@ The job ignores SIGHUP.  A small child of the saver stays in the process group o
 It stops the job at once, because a write to the closed terminal would fail, and sends SIGHUP on to the saver.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

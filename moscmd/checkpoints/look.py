@@ -1,7 +1,5 @@
 """The saver's look at its job, which is cheap and does not stop it."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

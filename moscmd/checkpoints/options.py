@@ -1,7 +1,5 @@
 """The options of `mosrun` for checkpoints: --checkpoint, --restart, --inspect and --list."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex
@@ -16,6 +14,7 @@ from moscmd.checkpoints.tmpdir import make_tmpdir
 from moscmd.command import print_json, printable
 from moscmd.mosrun_options import EXIT_OWN_FAULT, interval, usage
 from moscmd.placement_watch import warn
+from omprotocol import linux_calls
 from omprotocol.checkpoint_claim import CheckpointClaim, is_checkpoint
 from omprotocol.checkpoint_list import is_discarded, protection_notice
 from omprotocol.control import request
@@ -60,7 +59,7 @@ def save_own_program(
     os.environ |= {CHECKPOINTED_VARIABLE: "1", CHECKPOINT_ID_VARIABLE: os.urandom(8).hex()}
     name, advice = os.path.basename(program[0]), _advice(path, program)
     job = ProtectedJob(os.getpid(), name, real_path, every_s or DEFAULT_EVERY_S, tmpdir, advice, as_json)
-    start_saver(job, os.pidfd_open(job.pid), claim)
+    start_saver(job, linux_calls.pidfd_open(job.pid), claim)
 
 
 def _make_way(path: str) -> bool:

@@ -1,11 +1,10 @@
 """Runs `migrated.checkpoint.main`, which reads and writes checkpoints for the commands."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable
 from typing import Any
+lazy import subprocess
 
 from omprotocol.checkpoint_save import SaveKind
 from omprotocol.errors import MosixError
@@ -20,8 +19,6 @@ def save(pid: int, path: str, then: SaveKind, on_progress: _Show = lambda _: Non
 
 def run_program(words: list[str], stdin: int | None = None, on_progress: _Show = lambda _: None) -> dict[str, Any]:
     """Return its result, or raise its error.  Blocks."""
-    import subprocess
-
     command = [sys.executable, "-I", "-m", "migrated.checkpoint.main", *words]
     source = subprocess.DEVNULL if stdin is None else stdin
     with subprocess.Popen(command, stdin=source, stdout=subprocess.PIPE) as program:

@@ -4,8 +4,6 @@ The job cannot be a child of the command; see docs/dev/checkpoints.md.  So the c
 as the job does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json
@@ -20,6 +18,7 @@ from typing import Any
 from moscmd.command import printable, say_json
 from moscmd.mosrun_options import EXIT_OWN_FAULT
 from moscmd.progress_line import ProgressDisplay
+from omprotocol import linux_calls
 from omprotocol.at_home import require_home
 from omprotocol.control import request
 from omprotocol.errors import MosixError
@@ -127,7 +126,7 @@ class RestartedJob:
         with contextlib.suppress(ProcessLookupError):
             while info := signal.sigwaitinfo(signals):
                 is_for_group = info.si_code == _SI_KERNEL or info.si_signo in _OF_JOB_CONTROL
-                signal.pidfd_send_signal(self.pidfd, 0 if is_for_group else info.si_signo)
+                linux_calls.pidfd_send_signal(self.pidfd, 0 if is_for_group else info.si_signo)
                 if is_for_group:
                     os.killpg(os.getpgid(self.pid), info.si_signo)
                 if info.si_signo == signal.SIGTSTP:

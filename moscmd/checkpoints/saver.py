@@ -5,8 +5,6 @@ keeps the daemon's list of such jobs up to date, from which `omdiscd --save-jobs
 module has its processes, signals and requests, and `core/protection.py` its state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

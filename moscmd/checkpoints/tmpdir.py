@@ -1,7 +1,5 @@
 """The TMPDIR of a job of `mosrun --own-tmpdir`: a folder that outlasts a reboot, and holds only that job's files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile
@@ -46,7 +44,7 @@ def _may_use(pid: int, tmpdir: str, began_ticks: int) -> bool:
         return False
     try:
         environment = Path(f"/proc/{pid}/environ").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     except PermissionError:
         environment = b""

@@ -3,11 +3,11 @@
 This module has the table of subcommands and the dispatch. The other modules of the package implement them.
 """
 
-from __future__ import annotations
-
+import argparse
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+lazy import textwrap
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl.command_help import DETAILS, hint_for
@@ -20,6 +20,13 @@ from moscmd.mosctl.setters import setdecay, setspeed, setyard
 from moscmd.mosctl.switches import evacuate, start, switch, undrain
 from moscmd.node_argument import FORMS, node_number
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+lazy from moscmd.mosctl.doctor import doctor
+lazy from moscmd.mosctl.join import DEFAULT_VALIDITY, invite, join
+lazy from moscmd.mosctl.key import key_command
+lazy from moscmd.mosctl.leave import leave
+lazy from moscmd.mosctl.lend import lend
+lazy from moscmd.mosctl.remove import remove
+lazy from moscmd.slurm.commands import slurm_config, slurm_update
 
 
 @dataclass(frozen=True)
@@ -190,12 +197,12 @@ _BY_TASK = {
 class _MosctlParser(CommandParser):
     """Puts the commands, by task, between the usage and the options."""
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         rows = []
         for task, names in _BY_TASK.items():
             rows.append(f"\n{task}:\n")
             rows += [f"  {_help_line(name)}\n" for name in names.split()]
-        return super().format_help().replace(usage := self.format_usage(), usage + "".join(rows), 1)
+        return super().format_help(formatter).replace(usage := self.format_usage(), usage + "".join(rows), 1)
 
 
 def _help_line(name: str) -> str:
@@ -283,8 +290,6 @@ def _help(given: Invocation) -> int:
 
 
 def _describe(word: str) -> int:
-    import textwrap  # would delay the start of every command
-
     subcommand = SUBCOMMANDS[name := _command_called(word)]
     also = f" Other names: {', '.join(subcommand.aliases)}." if subcommand.aliases else ""
     paragraphs = (
@@ -303,15 +308,11 @@ def _nodes(given: Invocation) -> int:
 
 
 def _lend(given: Invocation, is_on: bool) -> int:
-    from moscmd.mosctl.lend import lend
-
     _require_this_node(given)
     return lend(is_on, given.as_json)
 
 
 def _leave(given: Invocation) -> int:
-    from moscmd.mosctl.leave import leave
-
     _require_this_node(given)
     return leave(given.as_json)
 
@@ -324,42 +325,30 @@ def _nproc(given: Invocation) -> int:
 
 
 def _slurm_config(given: Invocation) -> int:
-    from moscmd.slurm.commands import slurm_config
-
     _require_this_node(given)
     return slurm_config(given.as_json)
 
 
 def _slurm_update(given: Invocation) -> int:
-    from moscmd.slurm.commands import slurm_update
-
     _require_this_node(given)
     return slurm_update(given.as_json)
 
 
 def _doctor(given: Invocation) -> int:
-    from moscmd.mosctl.doctor import doctor
-
     return doctor(node_number(given.words[0]) if given.words else given.node, given.as_json)
 
 
 def _invite(given: Invocation) -> int:
-    from moscmd.mosctl.join import DEFAULT_VALIDITY, invite
-
     _require_this_node(given)
     return invite(given.words[0] if given.words else DEFAULT_VALIDITY, given.as_json)
 
 
 def _join(given: Invocation) -> int:
-    from moscmd.mosctl.join import join
-
     _require_this_node(given)
     return join(given.words, given.as_json, are_same_people=given.are_same_people)
 
 
 def _remove(given: Invocation) -> int:
-    from moscmd.mosctl.remove import remove
-
     _require_this_node(given)
     return remove(given.words, given.as_json)
 
@@ -370,6 +359,4 @@ def _require_this_node(given: Invocation) -> None:
 
 
 def _key(given: Invocation) -> int:
-    from moscmd.mosctl.key import key_command
-
     return key_command([*given.words, *(["--json"] if given.as_json else [])])

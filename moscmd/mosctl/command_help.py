@@ -1,7 +1,5 @@
 """What `mosctl COMMAND --help` says beyond the command's summary, and the hints for a word that is no command."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

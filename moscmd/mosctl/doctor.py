@@ -4,8 +4,6 @@ The daemon runs the checks (`omdiscd/doctor`). If it is not available, the local
 adds the trials of `doctor_trials` and prints the findings.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ An ordinary user's child that is to leave inherits what any job of that shell wo
 directory and further descriptors.  So whatever keeps that shell's jobs at home also fails a trial.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -3,8 +3,6 @@
 This module only formats the daemon's answers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The commands that open the ports of openMosix, and IGMP, in the usual firewalls."""
 
-from __future__ import annotations
-
 from moscmd.mosctl.request import QUERY_S
 from omprotocol.control import request
 

@@ -4,8 +4,6 @@ The daemons perform the exchange (`omdiscd/joining`). This module starts the loc
 the new node sees the inviting node, and runs the doctor's checks between the two.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -3,8 +3,6 @@
 Works on the file directly, because it must work before the first daemon runs. Never prints the key itself.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """`mosctl leave`, and the question that it and `mosctl join` ask before this machine leaves other members."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`mosctl lend` and `mosctl nolend`: whether this machine takes guests only while its owner does not use it."""
 
-from __future__ import annotations
-
 from moscmd.command import print_json
 from moscmd.mosctl.restarted_daemon import await_restart
 from moscmd.setpe_daemon import STARTING_S

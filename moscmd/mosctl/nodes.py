@@ -1,7 +1,5 @@
 """`mosctl nodes`: a table of the nodes, with the name, state, load, free memory and guests of each."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from moscmd.command import print_json, printable

@@ -1,7 +1,5 @@
 """`mosctl nproc`: how many jobs at a time keep the cluster busy."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, NamedTuple
 

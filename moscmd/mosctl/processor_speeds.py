@@ -1,7 +1,5 @@
 """The original openMosix table of processor names and speeds, for `mosctl setyard` and `mosctl getspeed`."""
 
-from __future__ import annotations
-
 CLOSE_ENOUGH = 0.06
 """A speed within 6 percent of a table entry is reported under that entry's name."""
 

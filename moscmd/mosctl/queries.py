@@ -4,8 +4,6 @@ The output follows the original mosctl. A query about another node is answered b
 response".
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Asks the user at a terminal for consent."""
 
-from __future__ import annotations
-
 import sys
 
 

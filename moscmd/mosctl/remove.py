@@ -1,7 +1,5 @@
 """`mosctl remove`: shuts machines out of the cluster.  The daemons change the key (`omdiscd/joining/removing.py`)."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

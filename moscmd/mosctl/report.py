@@ -1,7 +1,5 @@
 """`mosctl report`: adds up the counters of the nodes and prints them per user, per node and per cause of failure."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence

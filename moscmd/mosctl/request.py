@@ -3,8 +3,6 @@
 All information comes through the control socket. The daemon's files are never read.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

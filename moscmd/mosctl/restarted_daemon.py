@@ -1,7 +1,5 @@
 """Follows a daemon through the restart that a new cluster key or a new setting causes."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The step of `mosctl join` that asks whether equal accounts on all nodes are the same people, and declares that."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Arguments and messages follow the original mosctl. The daemon checks the ranges.
 """
 
-from __future__ import annotations
-
 import sys
 
 from moscmd.command import print_json

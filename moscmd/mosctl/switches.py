@@ -3,8 +3,6 @@
 The messages follow the original mosctl. The daemon reports whether the setting actually changed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`mosctl slurm-config` and `mosctl slurm-update`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -107,7 +105,7 @@ def _is_accepted(text: str) -> bool:
         try:
             environment = os.environ | {"SLURM_CONF": file.name}
             subprocess.run(command, env=environment, capture_output=True, timeout=_COMMAND_S, check=True)
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             return False
     return True
 

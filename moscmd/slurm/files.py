@@ -5,8 +5,6 @@ job that exceeds it once is held for good.  So the node is larger than any clust
 processors and memory, and a reservation withholds the licences that the cluster does not cover.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from importlib.resources import files

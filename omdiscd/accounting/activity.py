@@ -1,7 +1,5 @@
 """Records what this node has been doing in the last minutes, for `node.details`: load, moves, starts, waiting jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

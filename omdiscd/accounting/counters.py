@@ -4,8 +4,6 @@ A move or a loss is counted by the home node of the process, CPU time and placed
 Nothing is counted twice, so the rows of all nodes can simply be added up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

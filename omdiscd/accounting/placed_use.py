@@ -4,8 +4,6 @@ Their shim reports that only every two seconds, when most compilers have ended. 
 only while somebody lists processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

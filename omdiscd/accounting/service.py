@@ -1,7 +1,5 @@
 """Accounting as a service of the daemon: logs and counts every move, samples the guests' CPU time, answers `report`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

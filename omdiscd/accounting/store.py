@@ -1,7 +1,5 @@
 """Keeps the counters across restarts, in `accounting.json` below the state directory."""
 
-from __future__ import annotations
-
 import logging
 import time
 from pathlib import Path

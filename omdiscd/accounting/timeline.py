@@ -3,8 +3,6 @@
 The catcher tells of the runs of the programs that can be placed.  Moved jobs are found by a look once a second.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterable

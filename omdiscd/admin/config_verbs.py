@@ -3,8 +3,6 @@
 The files are read again on each request to find a value's origin.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

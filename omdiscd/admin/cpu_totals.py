@@ -5,8 +5,6 @@ keeps the rest, the time on earlier hosts.  It is stored in `cpu_times.json` in 
 one boot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -4,8 +4,6 @@ Implements `expel`, `bring` and `drain`. The moves run in the service's tasks, n
 disconnects, no new move starts, but none in progress is interrupted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

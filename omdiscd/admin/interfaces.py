@@ -3,12 +3,10 @@
 They let each part be tested alone. The only implementation here is `NoMigration`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from balancer.allowance import Allowance
 from migrated.core.hints import NO_HINTS, Hints
@@ -18,7 +16,6 @@ from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.peer import Progress
 
 MoveTarget = int | Literal["home", "balance"]
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +113,7 @@ class MigrationControl(Protocol):
     async def reasons_of(self, pids: Collection[int]) -> Mapping[int, Sequence[str]]:
         """`cantmove` of each process for a client, by a reader. A process that has ended has no reasons."""
 
-    async def read(self, reading: Callable[[], _Result]) -> _Result:
+    async def read[Result](self, reading: Callable[[], Result]) -> Result:
         """See `omdiscd.io.readers.Readers.read`."""
 
     async def usage(self, pid: int) -> Usage | None:
@@ -152,7 +149,7 @@ class NoMigration:
     async def reasons_of(self, pids: Collection[int]) -> Mapping[int, Sequence[str]]:
         return dict.fromkeys(pids, ())
 
-    async def read(self, reading: Callable[[], _Result]) -> _Result:
+    async def read[Result](self, reading: Callable[[], Result]) -> Result:
         return await asyncio.to_thread(reading)
 
     async def usage(self, pid: int) -> Usage | None:

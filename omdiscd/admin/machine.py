@@ -1,7 +1,5 @@
 """Facts about this machine from /proc: processors, memory, run queue, speed. All reads are small and quick."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path
@@ -40,7 +38,7 @@ class RunQueueLoad:
         """Take one sample; once a second."""
         try:
             running = int((self._proc / "loadavg").read_text().split()[3].split("/")[0])
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             running = 1
         self._filter.sample(max(0, running - 1), self._paging_share(), cpu_count(), speed)
 
@@ -60,5 +58,5 @@ class RunQueueLoad:
         try:
             full = (self._proc / "pressure/memory").read_text().splitlines()[1]
             return float(full.split()[1].removeprefix("avg10=")) / 100.0
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             return 0.0

@@ -3,8 +3,6 @@
 A node that is in the map but has never been heard from is then listed as down instead of missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 

@@ -4,8 +4,6 @@ Answers are cached briefly, so that many readers of the hpc tree cause a single 
 validated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping

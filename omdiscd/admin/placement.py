@@ -4,8 +4,6 @@ A job that exits, or does not exec within EXEC_S, is dropped. For a job sent to 
 mosrun can query it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

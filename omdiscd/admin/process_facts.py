@@ -3,8 +3,6 @@
 A process that exits while it is being read gives `no-such-process`, never another exception.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Collection, Iterator
@@ -41,7 +39,7 @@ def read_stat(pid: int) -> ProcessStat:
     try:
         stat = ProcStat.read(pid)
         return ProcessStat(ProcessIdentity(pid, stat.start_ticks), stat.command, stat.state, stat.ppid)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         raise no_such_process(pid) from None
 
 
@@ -78,7 +76,7 @@ def image(pid: int) -> str:
     """A value that changes with every exec, even of the same program: the executable and the stack address."""
     try:
         return f"{program(pid)}:{ProcStat.read(pid).startstack}"
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return ""
 
 

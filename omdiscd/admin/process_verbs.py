@@ -4,8 +4,6 @@ The daemon acts with its own privileges, so this module checks permissions. A pr
 uids are that user's, which excludes setuid programs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable
@@ -19,6 +17,7 @@ from omdiscd.admin.processes import ProcessSettings
 from omdiscd.admin.verbs import whole
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessIdentity
+from omprotocol import linux_calls
 from omprotocol.errors import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.process_page import Wanted, page_of
 from omprotocol.process_rows import FIRST_ORDINARY_UID, ProcessLook, ProcessRow, as_plain
@@ -72,11 +71,11 @@ class ProcessVerbs:
             raise MosixError("improper-value", f"One of {', '.join(SIGNALS)} is expected.", EXIT_USAGE)
         pid = whole(args, "pid")
         try:
-            fd = os.pidfd_open(pid)
+            fd = linux_calls.pidfd_open(pid)
             try:
                 # Check with the pidfd open, so that the signal cannot reach a process that reuses the PID.
                 check_steering(caller, args)
-                signal.pidfd_send_signal(fd, SIGNALS[name])
+                linux_calls.pidfd_send_signal(fd, SIGNALS[name])
             finally:
                 os.close(fd)
         except (OSError, OverflowError) as error:

@@ -4,8 +4,6 @@ Maintains this node's rules table: children inherit their parent's settings and 
 processes are removed. Owners may change their own processes, administrators all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

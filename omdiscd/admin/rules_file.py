@@ -3,8 +3,6 @@
 The file is valid for one boot; a damaged or outdated file is treated as empty.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

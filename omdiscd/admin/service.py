@@ -3,8 +3,6 @@
 Every administrative change goes through here, whether it comes from the control socket, the hpc tree or another node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

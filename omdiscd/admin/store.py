@@ -3,8 +3,6 @@
 A missing or damaged file gives the defaults and never keeps the daemon from starting. Writes are atomic.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

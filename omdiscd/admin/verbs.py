@@ -4,8 +4,6 @@ This module parses arguments; `AdminService` does the work. A verb with a `node`
 which trusts the forwarding node to have checked that the user is an administrator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any

@@ -1,7 +1,5 @@
 """The migration service's queries to the balancer: placement, hints for the next host, objections to a move."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

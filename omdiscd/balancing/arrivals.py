@@ -1,7 +1,5 @@
 """Builds the `GuestArrived` event for a guest, or for a local process that has returned home."""
 
-from __future__ import annotations
-
 from balancer.events import GuestArrived
 from balancer.speed import relative_speed
 from migrated.core.hints import Hints

@@ -5,8 +5,6 @@ A job of `mosrun -l` or `mosrun --wide` is a job even inside a service.
 Pure. Locks, the nodes that a user allows and `cantmove` are checked elsewhere; `migrate` ignores these rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ The workers of pools are polled more often, because one of them can hold up all 
 Queries are bounded in number and duration; a shim that does not answer is skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Limits the CPU time of the ticks between the regular ones, which is taken from the jobs. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 SHARE: Final = 0.02

@@ -4,8 +4,6 @@
 first alone rises with other containers, the second with every script; in a burst both rise. Source: proc_loadavg(5).
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -3,8 +3,6 @@
 In a container or a virtual cluster, the cgroup's CPU quota and memory limit determine the node's size.
 """
 
-from __future__ import annotations
-
 import math
 
 from migrated.memory.node_memory import MemoryLimit, groups_above, guests_group, limits_of, memory

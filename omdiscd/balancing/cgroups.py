@@ -1,7 +1,5 @@
 """Finds the control groups of a process, in version 1 and 2, and reads their files."""
 
-from __future__ import annotations
-
 import functools
 import os
 from pathlib import Path

@@ -3,8 +3,6 @@
 Source: Documentation/admin-guide/cputopology.rst; tools/perf/Documentation/intel-hybrid.txt.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ A node in a virtual machine or on a busy test machine gets less than its CPUs or
 neighbours. Slow progress of a process on another host is then no evidence against that host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from balancer.events import ProcessSample

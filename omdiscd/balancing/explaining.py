@@ -3,8 +3,6 @@
 For a migrated process the request is forwarded to its host, whose balancer decides about it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial

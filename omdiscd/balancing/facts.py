@@ -3,8 +3,6 @@
 Combines the sampler's data with per-process rules, the guest list, the division into subtrees and their surveys.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math

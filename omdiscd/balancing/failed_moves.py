@@ -5,8 +5,6 @@ A move that fails in the dump or the restore has frozen the process for nothing,
 A guest must remain able to leave, so it only gets a pause, which doubles each time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass

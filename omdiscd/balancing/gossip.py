@@ -1,7 +1,5 @@
 """The balancer's load vectors as the payload of the daemon's pulses and gossip."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The control group of a guest, seen from the daemon: its processes and the CPU time they have used."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from omdiscd.balancing.cgroups import groups_of, read_file

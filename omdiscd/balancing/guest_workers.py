@@ -3,8 +3,6 @@
 The host sees the workers and asks.  Home decides, and restores the tree in place or leaves it where it is.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Any

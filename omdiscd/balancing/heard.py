@@ -4,8 +4,6 @@ Also computes the flags that the daemon adds to its entry: two switches that the
 counter from which other nodes see that there are new moves.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from balancer.load import openmosix_load

@@ -5,8 +5,6 @@ Nice value and scheduling policy are not touched: the guest would see them, and 
 The idle priority is lifted while guests leave, because saving a process takes CPU time and it is frozen meanwhile.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import subprocess

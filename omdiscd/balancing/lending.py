@@ -3,8 +3,6 @@
 On any node, they are also sent home if they take more than its owner allows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import subprocess

@@ -3,8 +3,6 @@
 The kernel times the packets, so the result hardly depends on how busy the two daemons are.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from typing import Any, Final

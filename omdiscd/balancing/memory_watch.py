@@ -1,7 +1,5 @@
 """Notices between two ticks that the node's memory is running out.  Jobs can take it all in less than a tick."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

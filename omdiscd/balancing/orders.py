@@ -3,8 +3,6 @@
 The result of a lease request or a move, success or failure, goes back to the core as an event.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

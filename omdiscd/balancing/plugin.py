@@ -3,8 +3,6 @@
 This module provides the tick and the verbs; the core makes all decisions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -268,7 +266,7 @@ class Balancing:
             if reasons := inherited_reasons(pid):
                 return f"the programs of this process cannot move ({reasons[0].sentence})"
             return exemption_of_children(pid, self._lists.for_job(has_consent=rules.consent))
-        except (MosixError, ProcessVanished, OSError):  # it has ended, or is in another PID namespace
+        except MosixError, ProcessVanished, OSError:  # it has ended, or is in another PID namespace
             return ""
 
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:

@@ -1,7 +1,5 @@
 """Looks up what the rules in `automatic` need: the chosen users, a control group, desktop servers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

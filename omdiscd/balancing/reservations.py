@@ -4,8 +4,6 @@ Those are the jobs that a user or a recall moves, and placed jobs.  No daemon ta
 tells each host afterwards what its jobs there may grow to.  The host then offers that memory to no other home.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -109,7 +107,7 @@ class Reservations:
         """The answer leaves out the home's own reservation, which the gossip cannot."""
         account, need_bytes = self._core.memory, whole(args, "bytes")
         jobs = [guest.pid for guest in self._migration.guests() if guest.is_placed and guest.home == peer.node]
-        used = await asyncio.to_thread(sum, map(used_bytes, jobs)) if jobs else 0
+        used = await asyncio.to_thread(lambda: sum(map(used_bytes, jobs))) if jobs else 0
         self._measure()
         account.release(peer.node)
         free_bytes = self._core.offer().mem_free

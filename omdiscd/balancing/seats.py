@@ -1,7 +1,5 @@
 """Asks logind whether somebody is at the machine's keyboard.  Source: org.freedesktop.login1(5)."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ result counts.
 The intervals double from a minute to six hours. No measurement is made while programs are placed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -32,7 +30,7 @@ def kept_speed(state_dir: Path) -> int | None:
     """The stored speed in openMosix units, or None."""
     try:
         speed = int((state_dir / FILE).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return speed if MIN_SPEED <= speed <= MAX_SPEED else None
 

@@ -1,7 +1,5 @@
 """The balancer's cache of `cantmove` surveys, which are too expensive to make at each tick."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future
@@ -86,7 +84,7 @@ class Surveys:
         began_s = time.thread_time() - shared_cpu_s()
         try:
             reasons = self._migration.cantmove(pids[0])
-        except (ProcessVanished, OSError):
+        except ProcessVanished, OSError:
             reasons = [Why.ENDED()]
         vetoes, servers = tuple(listed([why]) for why in reasons), {pid: desktop.server_of(pid) for pid in pids}
         return SurveyResult(vetoes, servers, valid_s=(time.thread_time() - began_s) / SURVEY_SHARE)

@@ -4,8 +4,6 @@ Each datagram is decrypted, parsed and passed to `Discovery`, whose effects are 
 an exception past this module: invalid ones are counted and dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

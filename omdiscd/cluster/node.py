@@ -3,8 +3,6 @@
 `omdiscd.daemon` passes it to every service. It never changes membership.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ one, but no job is affected. If a node meets its own ID, as after a disk was clo
 makes a new key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import logging

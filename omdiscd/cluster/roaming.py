@@ -3,8 +3,6 @@
 The daemon moves only while it hears no other node.  So it never leaves its cluster for a new default route.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

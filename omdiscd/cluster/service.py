@@ -1,7 +1,5 @@
 """The interface that every service of the daemon implements."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from omdiscd.cluster.node import MemberView

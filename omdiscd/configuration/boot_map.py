@@ -3,8 +3,6 @@
 See `omprotocol.map_files` for the terms. Every function returns messages for the administrator.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from migrated.home.journal import Journal
@@ -84,5 +82,5 @@ def _has_migrated_processes(paths: Paths) -> bool:
 def _differ(one: Path, other: Path) -> bool:
     try:
         return not one.samefile(other) and read_map(one) != read_map(other)
-    except (MosixError, OSError):
+    except MosixError, OSError:
         return True

@@ -5,13 +5,11 @@ defaults; an unknown key is an error, so that typos are noticed. Sections that b
 kept raw, and those parts validate them with `section`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
@@ -33,7 +31,6 @@ Label = Annotated[
     str, Meta(max_length=32, pattern=r"^[A-Za-z0-9._-]*$", description="up to 32 letters, digits and . _ - in quotes")
 ]
 PeriodSeconds = Annotated[float, Meta(gt=0, le=3600)]
-T = TypeVar("T")
 _DEPTH_MAX = 16
 _HOST_NAME = re.compile(r"(?![0-9.]*$)[\w.-]{1,253}", re.ASCII)
 
@@ -140,7 +137,7 @@ def read_toml(path: Path) -> dict[str, Any]:
     return raw
 
 
-def section(raw: dict[str, Any], form: type[T], path: Path, name: str) -> T:
+def section[T](raw: dict[str, Any], form: type[T], path: Path, name: str) -> T:
     """Check one section and return it as `form`. Raises MosixError `bad-config` that names file, line and key."""
     try:
         return msgspec.convert(raw, form, strict=True)
@@ -158,7 +155,7 @@ def place_of(path: Path, keys: Sequence[str]) -> str:
     """File and line of a key, as the start of a message. Reads the file again."""
     try:
         return place(str(path), line_of(read_text(path, "bad-config"), keys) if keys else 0)
-    except (OSError, MosixError):
+    except OSError, MosixError:
         return place(str(path))
 
 

@@ -1,7 +1,5 @@
 """Chooses the interface of a daemon for which none is configured."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterable

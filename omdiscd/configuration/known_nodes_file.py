@@ -4,8 +4,6 @@ Announcements also go by unicast to known nodes that are absent, so a node finds
 counts only under the cluster key that it was written with.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ With a map (`openmosix.map` in the configuration directory) only the nodes in it
 each has the number the map gives it. Without one the number is the low 16 bits of the primary address.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Reads its variables without running it as a shell script. They are applied at ev
 original start script did; the native file is openmosix.toml.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The sections [balancing], [migration] and [mfs] of openmosix.toml."""
 
-from __future__ import annotations
-
 import math
 from typing import Annotated, Literal
 

@@ -4,8 +4,6 @@ They are read and checked together, at the start and at every reload, so that a 
 nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from dataclasses import dataclass, field

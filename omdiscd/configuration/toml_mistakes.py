@@ -1,7 +1,5 @@
 """Describes a mistake in a TOML file for the person who wrote it: the line, the key, and what is expected. Pure."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re
@@ -83,7 +81,7 @@ def line_of(text: str, keys: Sequence[str]) -> int:
                 table = table[parent]
             if renamed in table:
                 return text.count("\n", 0, found.start()) + 1
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             continue
     return 0
 

@@ -3,8 +3,6 @@
 Only `admin_group_id` uses the name service, which may block; it is called at start and on reload.
 """
 
-from __future__ import annotations
-
 import array
 import grp
 import socket

@@ -4,8 +4,6 @@ They are refused, not translated: no process in such a namespace can move, so it
 is away needs no exception, because a command that it starts brings it home first (`omprotocol.at_home`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The access level is checked here. Verbs with access "owner" are open to all user
 `caller.uid` with the owner of what they act on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal

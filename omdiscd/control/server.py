@@ -5,8 +5,6 @@ reads, is disconnected and never delays other clients. An exception ends its req
 `omdiscd.io.client_work` says what ends when a caller disconnects. The registry checks access.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -115,7 +113,7 @@ class ControlServer:
         async def report(body: dict[str, Any]) -> None:
             try:
                 line = encode_json({"progress": body})
-            except (TypeError, ValueError):  # a lost progress line must not abort the work it reports on
+            except TypeError, ValueError:  # a lost progress line must not abort the work it reports on
                 log.exception("control.progress_dropped")
                 return
             await self._send(caller, writer, line)
@@ -152,14 +150,14 @@ class ControlServer:
         except TimeoutError:
             await self._refuse(caller, writer, f"No request came within {self._idle_s:g} s.")
             return None
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             return None
         return line
 
     async def _answer(self, caller: Caller, writer: asyncio.StreamWriter, line: bytes) -> bool:
         try:
             request = decode_json(line, Request)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             await self._refuse(caller, writer, "A request is not one line of JSON with v, verb and args.")
             return False
         if request.v != PROTOCOL_VERSION:
@@ -189,7 +187,7 @@ class ControlServer:
             async with asyncio.timeout(self._write_s):
                 writer.write(line + b"\n")
                 await writer.drain()
-        except (TimeoutError, OSError):
+        except TimeoutError, OSError:
             caller.is_gone = True
 
 

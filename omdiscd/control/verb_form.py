@@ -4,8 +4,6 @@ Each folder with verbs lists them in `FORMS` of its `verb_forms.py`, and packagi
 docs/user/control.md from those. The handlers check their arguments themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -4,8 +4,6 @@ These are the values behind `admin/*` in the hpc tree and behind `mosctl`: switc
 tables and gateways. Defaults and ranges are those of the openMosix 2.4.26 kernel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The accumulated load falls at once and rises slowly. The upper load rises at onc
 one additional process.
 """
 
-from __future__ import annotations
-
 from omdiscd.core.admin import STANDARD_SPEED
 
 PROCESS_LOAD = 100.0

@@ -4,8 +4,6 @@ These are the values behind `pid/PID/*`, `decay/*` and `mosrun`. They are keyed 
 never gets another process's settings. Pure: the caller supplies ancestors and programs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A node's status bits, with openMosix's values, as shown by `nodes/N/status` and `mosctl status`."""
 
-from __future__ import annotations
-
 from omdiscd.core.admin import AdminSettings
 
 CONFIGURED = 1

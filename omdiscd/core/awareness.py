@@ -4,8 +4,6 @@ A node that is slow or loses datagrams misses replies and would declare healthy 
 sign of that and multiplies its timeouts. Source: the Lifeguard paper (arXiv 1707.00788), section IV-A.
 """
 
-from __future__ import annotations
-
 SCORE_MAX = 8
 """Highest score, and so the most that timeouts are multiplied with."""
 RECOVERY_S = 30.0

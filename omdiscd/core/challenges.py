@@ -4,8 +4,6 @@ An authenticated datagram with an unknown boot id may be a replay from a daemon 
 first echo a fresh nonce. The answer's counter becomes the floor of the sender's replay window.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

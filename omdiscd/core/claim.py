@@ -6,8 +6,6 @@ The loser keeps announcing itself and takes the number when it is free. Rivals m
 id, so replays have no effect.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Averages how busy one command and the other nodes were while it ran.  Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Final

@@ -4,8 +4,6 @@ A *run* is one execution of a program.  The children of a program that can be pl
 go wherever it goes.  Node 0 is home.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -4,8 +4,6 @@ A digest refreshes known members and triggers a challenge to unknown ones. It ne
 by itself.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 

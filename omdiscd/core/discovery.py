@@ -4,8 +4,6 @@ It takes authenticated messages and clock readings, and returns the effects in `
 unknown boot id is challenged and changes nothing until it has answered.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -3,10 +3,8 @@
 An effect that cannot be carried out (no interface, a full socket) may be dropped; the protocol repeats its messages.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from omdiscd.core.member import Member, MemberState
 from omdiscd.wire.messages import MembershipMessage
@@ -46,4 +44,4 @@ class Report:
     facts: tuple[tuple[str, str | int], ...]
 
 
-Effect: TypeAlias = Multicast | Send | MemberChanged | Report
+type Effect = Multicast | Send | MemberChanged | Report

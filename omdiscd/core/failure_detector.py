@@ -4,8 +4,6 @@ Any authenticated datagram from a member clears the suspicion at once. If this n
 count that time against others. Sources: SWIM (DSN 2002), Lifeguard (arXiv 1707.00788).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from omdiscd.core.awareness import Awareness

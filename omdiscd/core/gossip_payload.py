@@ -3,8 +3,6 @@
 Implementations must be quick and must not raise for any input.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

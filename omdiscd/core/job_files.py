@@ -1,7 +1,5 @@
 """Guesses from a job's arguments which file it works on, as its label in the timeline.  Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

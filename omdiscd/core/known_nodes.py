@@ -3,8 +3,6 @@
 Unlike the member list, this outlasts the daemon, and follows a machine from one address and number to the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final
 

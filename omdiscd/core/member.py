@@ -3,8 +3,6 @@
 Times are readings of the caller's monotonic clock, in seconds.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

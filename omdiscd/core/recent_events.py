@@ -5,8 +5,6 @@ series.  So a build that places a hundred programs a second takes one entry, and
 room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Final

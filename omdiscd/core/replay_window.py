@@ -4,8 +4,6 @@ There is one window per (node, boot id). Counters may arrive out of order within
 Source: RFC 4303 section 3.4.3, with a window of 1024.
 """
 
-from __future__ import annotations
-
 WINDOW_BITS = 1024
 """How far datagrams may be reordered: 50 seconds at 20 datagrams a second."""
 

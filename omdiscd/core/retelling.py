@@ -1,7 +1,5 @@
 """Rewords a host's explanation of a guest for the user, who sits at home and knows the job by its PID there.  Pure."""
 
-from __future__ import annotations
-
 import re
 
 _PROCESS = re.compile(r"\b([Pp]rocess) (\d+)\b")

@@ -3,8 +3,6 @@
 `omdiscd.core.claim` decides which of them yields.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from omdiscd.core.claim import REPORT_S, Claim, Rival

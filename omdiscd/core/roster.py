@@ -3,8 +3,6 @@
 Every state change emits exactly one `MemberChanged`. Other modules decide when a state changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

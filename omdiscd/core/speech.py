@@ -5,8 +5,6 @@ but there is no jitter, because strictly periodic senders spread updates fastest
 then rare. Messages are emitted as effects.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 

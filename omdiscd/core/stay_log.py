@@ -1,7 +1,5 @@
 """The latest stays of a node's jobs, numbered by their last change so that a reader can ask for what is new.  Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -3,8 +3,6 @@
 Used for new members and rivals alike. The caller decides what to do with a sender that has passed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ It shrinks as other nodes confirm the suspicion. Source: the Lifeguard paper (ar
 max - (max - min) * log(c + 1) / log(k + 1).
 """
 
-from __future__ import annotations
-
 import math
 
 CONFIRMATIONS_WANTED = 3

@@ -4,8 +4,6 @@ Such a finding is "skipped", not "failed": jobs stay correct, but stay at home, 
 Changes nothing, and blocks on the name service and on local disks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import math

@@ -1,7 +1,5 @@
 """Diagnoses why an expected node is not a member, or why no node is."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from ipaddress import IPv4Address
 

@@ -4,8 +4,6 @@ They need no daemon: where none runs, `mosctl doctor` runs this module, which pr
 nothing, and blocks on files, the name service and one `criu --version`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

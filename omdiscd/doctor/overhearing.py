@@ -3,8 +3,6 @@
 That tells a daemon on the wrong interface from one behind a closed firewall.  Nothing is sent but IGMP reports.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import socket

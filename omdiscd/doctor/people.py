@@ -1,7 +1,5 @@
 """The checks `users` and `people`: whose jobs another node can run, and whom it takes for strangers.  Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.same_people import SamePeople, is_same_person

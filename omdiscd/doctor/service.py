@@ -4,8 +4,6 @@ This module gathers the observations; `omdiscd.doctor.verdicts` turns them into 
 command itself, as an ordinary client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -134,7 +132,8 @@ class Doctor:
                 await caller.progress({"phase": "checking", "node": node})
                 return [msgspec.structs.replace(one, subject=self._subject(node, address)) for one in found]
 
-            per_node = dict(zip(others, await asyncio.gather(*map(check, others, others.values())), strict=True))
+            answers = await asyncio.gather(*(check(node, address) for node, address in others.items()))
+            per_node = dict(zip(others, answers, strict=True))
         if not only or not expected:
             strangers = [address for address in self._membership.strangers() if address not in others.values()]
             findings += check_strangers(strangers, not expected and not isolation, self._node.config.network)

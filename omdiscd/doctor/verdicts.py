@@ -1,7 +1,5 @@
 """What the observations about a node mean, in words for the administrator.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated
 

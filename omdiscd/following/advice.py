@@ -3,8 +3,6 @@
 The balancer's reasons carry their advice.  This module adds it, by their codes, to recalls and refused starts.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the followed commands above a process, and the run that the process is a part of."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -4,8 +4,6 @@ It measures nothing itself.  It sorts what the daemon learns anyway: the catcher
 balancer's samples, and the moves and recalls.  While no process is followed, each of them returns at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

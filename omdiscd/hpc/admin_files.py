@@ -3,8 +3,6 @@
 Names, modes and formats are openMosix's (see openmosix-hpc(7)); `AdminService` holds the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address
 

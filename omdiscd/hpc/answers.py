@@ -4,8 +4,6 @@ Tracks inode numbers and open files. As in procfs, an open file shows the conten
 FUSE device and the event loop are handled in `omdiscd.hpc.server`.
 """
 
-from __future__ import annotations
-
 import errno
 import inspect
 import os

@@ -3,8 +3,6 @@
 As with openMosix, `echo abc > admin/block` gives "Invalid argument", and `migrate` can tell "unmovable" from "busy".
 """
 
-from __future__ import annotations
-
 import errno
 
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_TIMEOUT, EXIT_USAGE, MosixError

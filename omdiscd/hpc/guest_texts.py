@@ -3,8 +3,6 @@
 Values come from this machine's /proc. A guest that leaves during the read gives `no-such-process`.
 """
 
-from __future__ import annotations
-
 from omdiscd.admin.interfaces import GuestHere
 from omdiscd.admin.process_facts import no_such_process
 from omprotocol.printable_text import printable

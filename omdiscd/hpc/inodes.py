@@ -3,8 +3,6 @@
 An entry is removed when the kernel forgets it, so the table is no larger than the kernel's.
 """
 
-from __future__ import annotations
-
 import errno
 
 from migrated.mfs.protocol.fuse_constants import ROOT_ID

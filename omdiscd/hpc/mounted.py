@@ -4,8 +4,6 @@ A mount left by a killed daemon is detached before the path is touched. The daem
 it would deadlock on itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

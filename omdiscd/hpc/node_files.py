@@ -4,8 +4,6 @@ Other nodes are queried with a timeout. As with openMosix, a node that does not 
 not configured as -6.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import asdict
 

@@ -3,8 +3,6 @@
 Bad input raises `improper-value`, which the writer sees as "Invalid argument".
 """
 
-from __future__ import annotations
-
 import re
 
 from omdiscd.core.admin import improper

@@ -5,12 +5,9 @@ here. A write that requests a move returns at once: a process may request its ow
 daemon when it is frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Iterable
-from typing import TypeVar
 
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import GuestHere, MoveTarget
@@ -26,7 +23,6 @@ from omprotocol.node_names import is_host, parse_number
 from omprotocol.printable_text import printable
 from omprotocol.static_map import MAX_NODE
 
-_Result = TypeVar("_Result")
 _PLAIN_SETTINGS = ("sigmig", "disclosure", "selected", "migfilter", "migpolicy", "miggroup")
 
 
@@ -180,7 +176,7 @@ async def _go(service: AdminService, visitor: Visitor, pid: int, name: str, text
     service.start_move(pid, to)
 
 
-async def _uninterrupted(work: Awaitable[_Result]) -> _Result:
+async def _uninterrupted[Result](work: Awaitable[Result]) -> Result:
     """Only a fatal signal ends a survey, because programs do not expect EINTR from these files."""
     survey = asyncio.ensure_future(work)
     while not survey.done():

@@ -4,8 +4,6 @@ Quick requests are answered at once. One that has to wait becomes a task, which 
 neither the daemon nor an interrupted caller. The server must never access a path below its own mount point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -3,8 +3,6 @@
 Independent of FUSE. Nothing is cached: every lookup reads the daemon's current state.
 """
 
-from __future__ import annotations
-
 import stat
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping

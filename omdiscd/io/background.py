@@ -4,8 +4,6 @@ The command returns only when the daemon is serving or has failed, so an init sc
 before any thread or event loop exists.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

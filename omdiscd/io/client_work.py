@@ -4,8 +4,6 @@ The control socket, the server for other nodes and the hpc tree each handle a re
 not cancelled as a whole, because work such as a move must run to its end.  It does the rest within `while_wanted`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -5,8 +5,6 @@ because waking for each datagram would dominate an idle daemon's CPU time in a l
 batches with pauses, so it cannot occupy a whole core; datagrams that overflow the kernel's buffer are lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

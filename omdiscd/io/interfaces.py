@@ -1,7 +1,5 @@
 """Finds the interface of the default route, and the current addresses of the daemon's interfaces. Caches nothing."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The callback learns only that something changed and rereads the kernel's tables,
 messages causes one call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

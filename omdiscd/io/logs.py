@@ -4,8 +4,6 @@ A line is a fixed event name followed by key=value fields. It goes to standard e
 (facility daemon, ident omdiscd) in the background. A missing syslog never blocks, and keys are never logged.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import syslog

@@ -1,7 +1,5 @@
 """The node key: an X25519 key that never leaves this machine.  Its public half is the node ID."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

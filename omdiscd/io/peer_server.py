@@ -5,8 +5,6 @@ number comes from its certificate, never from the request. An exception ends its
 `omdiscd.io.client_work` says what ends when a peer disconnects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -141,7 +139,7 @@ class PeerServer:
             peer = PeerCaller(peer_node(transport.get_extra_info("ssl_object")), address)
             writer = asyncio.StreamWriter(transport, protocol, reader, loop)
             await self._answer(peer, reader, writer)
-        except (OSError, ValueError, FrameError, TimeoutError):
+        except OSError, ValueError, FrameError, TimeoutError:
             self.failed_handshakes += transport is None
         except Exception:
             log.exception("peer.connection_failed", extra={"address": address})
@@ -185,7 +183,7 @@ def _report_to(writer: asyncio.StreamWriter) -> Progress:
         if not transport.is_closing() and transport.get_write_buffer_size() < UNREAD_PROGRESS_BYTES:
             try:
                 writer.write(encode_frame({"progress": body}))
-            except (TypeError, ValueError, FrameError):  # a lost progress line must not abort the work
+            except TypeError, ValueError, FrameError:  # a lost progress line must not abort the work
                 log.exception("peer.progress_dropped")
 
     return report

@@ -1,7 +1,5 @@
 """Identifies the program that a process runs, so that its runs can be told from those of other programs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -103,7 +101,7 @@ def program_of(pid: int) -> str:
     """The `program_key` of a process or a deputy; empty if it has ended."""
     try:
         uid, command = os.stat(f"/proc/{pid}").st_uid, read_facts(pid).comm
-    except (ProcessVanished, OSError):
+    except ProcessVanished, OSError:
         return ""
     names, arguments = program_names(pid, command), arguments_of(pid)
     return program_key(uid, command, names, arguments, spawner_arguments(pid, arguments)) if names else ""

@@ -4,8 +4,6 @@ A thread would not do.  It cannot be ended, and at a low priority on a busy node
 from the daemon's loop for as long as it waits for a processor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -13,17 +11,17 @@ import pickle
 import signal
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from migrated.linux.spawn import Shims
 from omdiscd.io.client_work import client_name, while_wanted
+from omprotocol import linux_calls
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 from omprotocol.timeouts import scaled
 
 READERS_PER_CLIENT: Final = 4
 """Further requests of the same user or node wait.  Those of others do not."""
 READING_S: Final = scaled(300.0)
-_Result = TypeVar("_Result")
 
 
 class Readers:
@@ -33,7 +31,7 @@ class Readers:
         self._shims = shims
         self._turns = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(READERS_PER_CLIENT))
 
-    async def read(self, reading: Callable[[], _Result]) -> _Result:
+    async def read[Result](self, reading: Callable[[], Result]) -> Result:
         """Return what `reading` returns in a new reader, which is killed if the client leaves.  Raises MosixError.
 
         `reading` and its result are pickled, and it must change nothing.
@@ -41,13 +39,13 @@ class Readers:
         async with contextlib.AsyncExitStack() as held:
             async with while_wanted():
                 await held.enter_async_context(self._turns[client_name()])
-            exchange = held.enter_context(os.fdopen(os.memfd_create("reading"), "w+b"))
+            exchange = held.enter_context(os.fdopen(linux_calls.memfd_create("reading"), "w+b"))
             pickle.dump(reading, exchange)
             exchange.flush()
             await self._run(f"/proc/{os.getpid()}/fd/{exchange.fileno()}")
             try:
-                outcome: _Result | MosixError = pickle.load(exchange)
-            except (EOFError, pickle.UnpicklingError):
+                outcome: Result | MosixError = pickle.load(exchange)
+            except EOFError, pickle.UnpicklingError:
                 raise MosixError("internal", "The openMosix daemon failed on this request: see its log.") from None
         if isinstance(outcome, MosixError):
             raise outcome

@@ -4,8 +4,6 @@ The lock is released when the process exits or is killed; children do not inheri
 write to is refused.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

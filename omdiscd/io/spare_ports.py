@@ -1,7 +1,5 @@
 """Borrows a TCP port from the range for guests, which the firewalls between nodes already allow."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Iterable

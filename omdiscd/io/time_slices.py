@@ -1,17 +1,14 @@
 """Lets the event loop go on during long work that must run in it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 SLICE_S: Final = 0.005
-_Item = TypeVar("_Item")
 
 
-async def in_slices(items: Iterable[_Item]) -> AsyncIterator[_Item]:
+async def in_slices[Item](items: Iterable[Item]) -> AsyncIterator[Item]:
     """Yield the items.  Other tasks run whenever producing and handling them has taken SLICE_S."""
     began_s = time.monotonic()
     for item in items:

@@ -1,7 +1,5 @@
 """Looks up users in the name service."""
 
-from __future__ import annotations
-
 import pwd
 
 from omprotocol.process_rows import FIRST_ORDINARY_UID
@@ -15,7 +13,7 @@ def uid_of(user: str | int) -> int | None:
         return int(user)
     try:
         return pwd.getpwnam(user).pw_uid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

@@ -3,8 +3,6 @@
 Each daemon then restarts.  A node whose file has that key, or that lets no other node steer it, is left as it is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

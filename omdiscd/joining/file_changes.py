@@ -1,7 +1,5 @@
 """Changes to a few small files that are undone together when the `with` block fails."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import TracebackType
 

@@ -3,8 +3,6 @@
 This node never accepts a connection under a retired key.  It only calls a machine that it hears using one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

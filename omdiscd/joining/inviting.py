@@ -4,8 +4,6 @@ An invitation has a server of its own, which knows only the two verbs of `protoc
 of the peer port. Invitations are kept in memory only, so they end with the daemon.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

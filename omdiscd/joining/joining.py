@@ -4,8 +4,6 @@ Adopts the cluster's key, map and network settings, then restarts the daemon. Se
 written are never overwritten: a conflict refuses the join. A failed join changes no file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools
@@ -15,7 +13,7 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from ipaddress import AddressValueError, IPv4Address
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -55,7 +53,6 @@ from omprotocol.static_map import render_map
 from omprotocol.text_files import read_for_editing
 
 log = logging.getLogger(__name__)
-_Answer = TypeVar("_Answer")
 _NO_CONTACT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN, errno.ETIMEDOUT)
 
 
@@ -288,7 +285,7 @@ def _network_of(terms: Terms, inviter: str) -> NetworkSection:
         raise _refused(f"the settings of {inviter} are not understood ({error}). Install the same release") from None
 
 
-async def _ask(token: JoinToken, verb: str, args: dict[str, Any], form: type[_Answer]) -> _Answer:
+async def _ask[Answer](token: JoinToken, verb: str, args: dict[str, Any], form: type[Answer]) -> Answer:
     identity = Identity.create(token.secret, JOINER)
     try:
         answer = await peer.call(token.address, token.port, identity, INVITER, verb, args, PEER_TIMEOUT_S)

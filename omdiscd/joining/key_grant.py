@@ -4,8 +4,6 @@ Its key comes from the Diffie-Hellman secret of the two node keys, so it proves 
 It is bound to the recipient's present cluster key, and so cannot be replayed once it has been used.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Annotated, Final
 
@@ -41,7 +39,7 @@ def open_grant(sealed: bytes, own: NodeKey, sender: str, old_key: bytes) -> KeyG
     cipher = _cipher(own, sender, old_key, sender + own.node_id)
     try:
         return msgspec.msgpack.decode(cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None), type=KeyGrant)
-    except (InvalidTag, msgspec.DecodeError):
+    except InvalidTag, msgspec.DecodeError:
         raise ValueError("it is not authentic") from None
 
 

@@ -1,7 +1,5 @@
 """Describes known nodes in the results of verbs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from omdiscd.cluster.node import ThisNode

@@ -1,7 +1,5 @@
 """The verb `admin.lend`: stores `[balancing] lend` in openmosix.toml, and restarts the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

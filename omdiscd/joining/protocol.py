@@ -9,8 +9,6 @@ TLS 1.3 handshake proves to each that the other holds the token. The new machine
 Everything that can refuse a join is checked between the two, so a refusal does not use the token up.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

@@ -3,8 +3,6 @@
 Only the nodes that remain are asked, since a removed machine is not trusted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection

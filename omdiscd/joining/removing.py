@@ -3,8 +3,6 @@
 Either way this node stores the key and restarts its daemon, which then cuts off the jobs that involve those machines.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Awaitable, Callable, Collection

@@ -1,7 +1,5 @@
 """Sets keys in a section of an openmosix.toml, such as [network], and leaves all else as it was written.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 The script cannot clear them itself while the daemon still runs, because guests would come back.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

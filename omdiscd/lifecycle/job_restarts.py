@@ -4,8 +4,6 @@ A job stays due until `mosrun --restart` takes it off the list.  No attempt uses
 does no harm.  Root opens no file of a user.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Tells whether an administrator has locked an account, which `runuser` ignores.  See shadow(5) and usermod(8)."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

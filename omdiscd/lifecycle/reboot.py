@@ -3,8 +3,6 @@
 Root opens no file of a user for that.  It signals the savers, and later runs `mosrun --restart` as each user.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -20,7 +18,7 @@ from migrated.checkpoint.saving.hidden_end import hiding_ends, wait_for_hidden_e
 from omdiscd.io.sd_notify import extend_timeout
 from omdiscd.lifecycle.job_restarts import restart_all
 from omdiscd.migration.checkpoint_jobs import JobList, ListedJob
-from omprotocol import control
+from omprotocol import control, linux_calls
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
@@ -103,10 +101,10 @@ def _pause_jobs(paths: Paths, timeout_s: float) -> None:
 
 def _tell_saver(job: ListedJob) -> None:
     with contextlib.suppress(ProcessLookupError):
-        saver = os.pidfd_open(job.saver_pid)
+        saver = linux_calls.pidfd_open(job.saver_pid)
         try:
             if job.has_saver():
-                signal.pidfd_send_signal(saver, signal.SIGPWR)
+                linux_calls.pidfd_send_signal(saver, signal.SIGPWR)
         finally:
             os.close(saver)
 

@@ -1,7 +1,5 @@
 """Runs the daemon's event loop, and starts it again after a change of its settings or address."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A client of the daemon, run by openmosix.service.  It counts guests in the run d
 still arriving, and those of a daemon that has been stopped, for which it starts one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

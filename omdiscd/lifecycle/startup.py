@@ -3,8 +3,6 @@
 Errors are detected before the daemon detaches where possible, so that the user sees them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """One attempt to move a process, as it is logged and counted."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import Any

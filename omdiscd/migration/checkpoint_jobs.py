@@ -3,8 +3,6 @@
 Every function blocks.  Those that write raise OSError.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

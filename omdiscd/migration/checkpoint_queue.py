@@ -4,8 +4,6 @@ A save needs its job to get a processor hundreds of times.  Dozens of saves at o
 run into their deadlines.  So checks and the saves of a shutdown take turns, and at a shutdown a waiting job is paused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The verb `checkpoint.traits`: gathers the traits of a job from this node and from the hosts of its processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

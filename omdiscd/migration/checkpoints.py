@@ -1,14 +1,12 @@
 """The verbs of checkpoints.  The daemon never opens such a file; see docs/dev/checkpoints.md."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -32,7 +30,6 @@ from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
 
 log = logging.getLogger(__name__)
-_Order = TypeVar("_Order")
 _SHOWN = "path", "uid", "pid", "command", "every_s", "saved_s", "problem"
 
 
@@ -181,7 +178,7 @@ def _own_job(caller: Caller, args: dict[str, Any]) -> ProcessStatus:
     return facts
 
 
-def _order(kind: type[_Order], caller: Caller, args: dict[str, Any]) -> _Order:
+def _order[Order](kind: type[Order], caller: Caller, args: dict[str, Any]) -> Order:
     who = {"pid": caller.pid, "uid": caller.uid, "gid": caller.gid, "fd": args.get("fd")}
     try:
         return msgspec.convert(args | {"caller": who}, kind)

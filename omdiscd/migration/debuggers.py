@@ -5,8 +5,6 @@ A debugger that traces shows in the deputy's status.  One that is attached only 
 only reads memory, shows by opening its `maps`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

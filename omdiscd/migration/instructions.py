@@ -1,7 +1,5 @@
 """Moves a process that has met a missing instruction to a node that has it, and remembers where that happened."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -3,8 +3,6 @@
 A node is queried only when the migration count in its gossip shows new entries, so an idle cluster causes no traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

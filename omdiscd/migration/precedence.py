@@ -5,8 +5,6 @@ is always refused, and so is the second of two for a named node, as in openMosix
 is refused because of a recall: it is still ending when the process already runs again, and no user can know of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

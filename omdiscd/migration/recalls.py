@@ -1,7 +1,5 @@
 """Why processes of this node were recalled, and for how long the balancer leaves them and their like at home."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, NamedTuple
 

@@ -4,8 +4,6 @@ It checks permissions, parses destinations and makes the checks on a node that n
 `migrated` package carries out the moves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -283,7 +281,7 @@ class Migration:
         root = self.service.root_of(pid)
         try:
             status = await self.service.shim_status(root)
-        except (MosixError, OSError, ValueError, msgspec.ValidationError):
+        except MosixError, OSError, ValueError, msgspec.ValidationError:
             return None
         if root == pid:
             used = status.cpu_s, status.rss_bytes, status.run_delay_s

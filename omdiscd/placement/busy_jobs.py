@@ -1,7 +1,5 @@
 """Finds out which programs the busy processes and their parents run."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Final

@@ -1,7 +1,5 @@
 """Applies the balancer's rules for whom it may move to a process that is inside its execve(2)."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterable

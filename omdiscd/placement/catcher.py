@@ -6,8 +6,6 @@ that stops answering.  A process that may be placed is stopped after its exec, a
 starts.  The event loop never waits for the daemon, a placer or an exec.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The catcher's process.  Its argument is the run directory, and its standard input the connection with the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Runs the catcher as a child of the daemon, and starts it again when it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -19,6 +17,7 @@ from migrated.catch.packets import PacketChannel
 from migrated.linux.poll import until_readable
 from omdiscd.placement.catcher_main import EXIT_NO_FANOTIFY
 from omdiscd.placement.messages import FromCatcher, ToCatcher
+from omprotocol import linux_calls
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +69,7 @@ class CatcherProcess:
         try:
             with theirs:
                 self._process = process = _start(self._run_dir, theirs)
-            pidfd, self._channel = os.pidfd_open(process.pid), channel
+            pidfd, self._channel = linux_calls.pidfd_open(process.pid), channel
             self._on_start()
             await until_readable(pidfd)
             return process.wait()

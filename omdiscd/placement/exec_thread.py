@@ -1,7 +1,5 @@
 """The thread that keeps one process stopped after its exec, until the catcher knows where its program starts."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import queue

@@ -3,8 +3,6 @@
 The daemon cannot do that: most runs have ended before it hears of them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

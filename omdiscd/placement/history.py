@@ -1,7 +1,5 @@
 """The latest starts on other nodes, for `mosctl explain` and `mosctl decisions`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import deque

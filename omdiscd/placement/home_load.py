@@ -4,8 +4,6 @@ The balancer's sample is up to a second old, so the execs since then are added a
 into only when a decision depends on them: until then an exec costs one entry in a table, and an exit nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select
@@ -14,6 +12,7 @@ from typing import Final, NamedTuple
 
 from balancer.starts.slots import Slots
 from migrated.linux.procfs import status_field
+from omprotocol import linux_calls
 
 COUNTED_MAX: Final = 512
 _WAITING_ANCESTORS: Final = 3
@@ -101,7 +100,7 @@ class HomeLoad:
             self._counted_load += load - known.load
         elif len(self._counted) < COUNTED_MAX:
             try:
-                pidfd = os.pidfd_open(pid)
+                pidfd = linux_calls.pidfd_open(pid)
             except OSError:  # it has ended, or is not the main thread
                 return
             self._counted[pid], self._by_pidfd[pidfd] = _Counted(pidfd, load, since), pid

@@ -1,7 +1,5 @@
 """The messages between the daemon and its catcher.  Both are always of the same release."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Starts the program of a `mosrun -NODE` on that node.  Where that fails, the caller moves the process instead."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -57,7 +55,7 @@ class OrderedStarts:
                 ):
                     return None
                 await taken.wait()
-        except (MosixError, OSError):
+        except MosixError, OSError:
             return None
         finally:
             del self._taken[pid]

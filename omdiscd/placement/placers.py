@@ -4,8 +4,6 @@ A placer speaks every 0.2 s while it has a waiting process. One that has been si
 process until it speaks again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Prepares the start of a pool's workers on hosts, when a pool below `mosrun --wide` announces them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

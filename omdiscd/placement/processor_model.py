@@ -1,7 +1,5 @@
 """A checksum of what `-march=native` depends on: the processor's model, caches and instruction sets."""
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from typing import Final

@@ -1,7 +1,5 @@
 """Keeps the programs that are worth placing in `programs.json` in the state directory.  Everything here blocks."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

@@ -3,15 +3,13 @@
 No start depends on it.  Without its messages the catcher places nothing, and the programs run at home.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import os
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -72,7 +70,6 @@ OBSERVED_MAX: Final = 32
 FILES_VALID_S: Final = 2.0
 """On a busy node, how soon a program that was rebuilt is marked again."""
 WORKERS_MAX: Final = 1 << 16
-_Result = TypeVar("_Result")
 _BUSY: Final = 0.5
 _FREE_BYTES, _FREE_SHARE = 256 << 20, 0.1
 
@@ -353,7 +350,7 @@ class PlacementService:
         if rest:
             self._tell()
 
-    def _spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+    def _spawn[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         assert self._tasks is not None
         return self._tasks.create_task(work)
 

@@ -1,7 +1,5 @@
 """The catcher's record of each process from its catch to its end, and the release of those that nobody commits."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

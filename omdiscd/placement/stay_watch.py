@@ -4,8 +4,6 @@ A placed job causes no wake-up here: its placer's messages tell the times, and t
 A job at home causes about two, one to read its command line and one at its exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -17,6 +15,7 @@ import msgspec
 
 from migrated.linux.procfs import read_proc
 from omdiscd.core.job_files import file_of
+from omprotocol import linux_calls
 from omprotocol.bounded_dict import BoundedDict
 from omprotocol.job_stays import JobStay
 
@@ -94,7 +93,7 @@ class StayWatch:
         self._end(stay.pid)
         if len(self._pidfds) < WATCHED_MAX:
             with contextlib.suppress(OSError):  # it has ended, or is not the main thread
-                pidfd = os.pidfd_open(stay.pid)
+                pidfd = linux_calls.pidfd_open(stay.pid)
                 self._begin(stay)
                 self._pidfds[stay.pid] = pidfd
                 self._loop.add_reader(pidfd, self._end, stay.pid)

@@ -1,7 +1,5 @@
 """A lock with which logind refuses to suspend the machine.  Source: systemd-inhibit(1)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

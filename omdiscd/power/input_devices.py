@@ -4,8 +4,6 @@ No event is ever read, so the daemon does not learn what is typed.  A device onl
 again empties its queue.  Source: Documentation/input/input.rst.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -5,8 +5,6 @@ stops every desktop, but also the owner's "Suspend": logind gets the same reques
 the owner has just touched the machine.  So the daemon holds a `sleep` lock only while there is no input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

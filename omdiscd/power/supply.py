@@ -1,7 +1,5 @@
 """Tells whether the machine runs on its battery.  Source: Documentation/ABI/testing/sysfs-class-power."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from omdiscd.balancing.cgroups import read_file

@@ -1,7 +1,5 @@
 """Plugs administration and the hpc tree into the daemon as one service."""
 
-from __future__ import annotations
-
 import asyncio
 
 from omdiscd import __version__

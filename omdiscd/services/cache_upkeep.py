@@ -1,7 +1,5 @@
 """The service that keeps the host's cache of guests' files within its limits; see migrated/mfs/client/file_cache.py."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

@@ -4,8 +4,6 @@ Membership uses only UDP.  A node behind a firewall can therefore be up, althoug
 a listener would look closed too, so the other node listens on a free port for guests meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

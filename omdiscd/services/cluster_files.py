@@ -4,8 +4,6 @@ Starts, watches and stops both processes, and tells the client which nodes are u
 and the next daemon adopts them, so that open files stay valid across the restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -201,7 +199,7 @@ class ClusterFiles:
     def _recorded(self, name: str) -> _Record | None:
         try:
             record = msgspec.json.decode((self._directory / f"{name}.json").read_bytes(), type=_Record)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
         return record if record.runs() else None
 

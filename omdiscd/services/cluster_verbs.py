@@ -3,8 +3,6 @@
 They return data about the cluster; the commands format it.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import asdict

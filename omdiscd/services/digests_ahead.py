@@ -3,8 +3,6 @@
 It runs at idle priority.  As a thread of the daemon it could then keep the interpreter's lock from the event loop.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -3,8 +3,6 @@
 Nothing depends on it: a digest that is missing is computed when a job needs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import subprocess

@@ -4,8 +4,6 @@ Implements `node.find`, `node.details` and `node.problems`. Host names are those
 never waits for DNS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -197,7 +195,7 @@ class NodeDirectory:
                 async with self._slots:
                     answer = await self._node.call_peer(member.node, DETAILS_VERB, {}, ANSWER_S)
                 details = msgspec.convert(answer, Details)
-            except (MosixError, msgspec.ValidationError):  # it is silent, or its release does not know the verb
+            except MosixError, msgspec.ValidationError:  # it is silent, or its release does not know the verb
                 details = Details()
             known = self._cache[member.node] = _Answer(time.monotonic(), details)
         return known

@@ -3,8 +3,6 @@
 Such a node takes everybody else's jobs, so neither its profile nor its load vector shows the refusal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -72,7 +70,7 @@ class RefusedUsers:
             async with self._slots:
                 answer = await self._node.call_peer(node, PEER_VERB, {"users": users}, ANSWER_S)
             return msgspec.convert(answer, _UserRefusals).reasons
-        except (MosixError, msgspec.ValidationError):  # it is silent, or its release does not know the verb
+        except MosixError, msgspec.ValidationError:  # it is silent, or its release does not know the verb
             return []
 
     async def _asked(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:

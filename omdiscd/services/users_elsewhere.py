@@ -6,8 +6,6 @@ only its guests, and its groups count for nothing. By default a remote administr
 processes here, but not system processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Annotated, Any

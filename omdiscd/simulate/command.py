@@ -1,7 +1,5 @@
 """The command `omsim`: the balancer's simulator, plus the targets for failure detection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 It simulates a converged cluster of real membership cores in which some nodes stall repeatedly and some crash.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from omdiscd.core.claim import ClaimState

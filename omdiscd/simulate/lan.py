@@ -4,13 +4,10 @@ Carries datagrams between `Discovery` objects with a fixed delay, and can simula
 stalled node reads its socket's buffered datagrams when it resumes.
 """
 
-from __future__ import annotations
-
 import heapq
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from random import Random
-from typing import TypeAlias
 
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.effects import Effect, MemberChanged, Multicast, Report, Send
@@ -25,7 +22,7 @@ PORT = 5428
 BUFFERED_MAX = 256
 """Datagrams that a socket keeps for a process that does not read."""
 
-Datagram: TypeAlias = tuple[DatagramHeader, bytes, DatagramSource]
+type Datagram = tuple[DatagramHeader, bytes, DatagramSource]
 """A datagram in transit: header, plaintext and source."""
 
 

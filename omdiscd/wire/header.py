@@ -12,8 +12,6 @@
 This module makes only cheap format checks; `omdiscd.wire.seal` authenticates the fields.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

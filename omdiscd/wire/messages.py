@@ -4,9 +4,7 @@ Every field is bounded. A message for one node carries that node's number in `to
 node. Decoding never raises; invalid input gives None.
 """
 
-from __future__ import annotations
-
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -159,7 +157,7 @@ class Digest(msgspec.Struct, array_like=True, tag=12, frozen=True):
     entries: Annotated[tuple[DigestEntry, ...], Meta(max_length=DIGEST_MAX)]
 
 
-MembershipMessage: TypeAlias = (
+type MembershipMessage = (
     Announce
     | Leave
     | Pulse
@@ -187,6 +185,6 @@ def decode_message(data: bytes) -> MembershipMessage | None:
     """Decode a message; None if the bytes are malformed or exceed a bound."""
     try:
         message: MembershipMessage = _decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError, OverflowError):
+    except msgspec.MsgspecError, ValueError, RecursionError, OverflowError:
         return None
     return message

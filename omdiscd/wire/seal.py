@@ -6,8 +6,6 @@ authentic. Key derivation is the costly step that an outsider can trigger, so it
 only after it has decrypted a datagram.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import NamedTuple
 

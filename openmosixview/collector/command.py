@@ -3,8 +3,6 @@
 This module parses the arguments and daemonises. Without options it prints its help, as the original did.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ A running collector holds a lock on its PID file. The PID is used only while tha
 signalled.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 Results for display are bounded in size: a long time range is returned at a coarser resolution.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json

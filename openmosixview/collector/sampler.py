@@ -3,8 +3,6 @@
 If the daemon or the disk fails, the only consequences are a gap in the history and one line in the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

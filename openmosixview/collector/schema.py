@@ -3,8 +3,6 @@
 A history is one SQLite file in WAL mode, so a new collector can continue the file of one that was killed.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from pathlib import Path

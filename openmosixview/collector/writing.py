@@ -3,8 +3,6 @@
 Each change is one transaction, so a collector that is killed never leaves a partial change.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

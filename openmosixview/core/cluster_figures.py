@@ -4,8 +4,6 @@ Defines the formulas for "overall load", "used memory" and "load-balancing effic
 them; the help page explains ours. No I/O. Rows come from other nodes, so each field is validated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Sorts the lines of the daemon's `explain` for the window of a process. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Adds up the daemon's `report`: what the cluster has done away from home. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

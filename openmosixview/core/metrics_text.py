@@ -1,7 +1,5 @@
 """Formats the cluster's state as Prometheus metrics, in base units and without per-process labels. No I/O."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any

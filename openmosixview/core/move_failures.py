@@ -3,8 +3,6 @@
 The error's own text stays in the daemon's log: it may quote CRIU, or name another user's files.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgspec

@@ -3,8 +3,6 @@
 Nodes with the same trouble share one item, so the list stays short in a large cluster.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass

@@ -3,8 +3,6 @@
 Every test runs in Chromium and in Firefox.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -3,8 +3,6 @@
 Marionette has the commands of WebDriver.  A message is its length, a colon, and a JSON array.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """Part of `make browser`: the first page with 200 made-up nodes and a build that places 100 programs a second."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

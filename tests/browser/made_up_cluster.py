@@ -1,7 +1,5 @@
 """The view of a made-up cluster, for sizes and states that a lab cannot have.  No daemon runs: a table answers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

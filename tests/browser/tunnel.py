@@ -3,8 +3,6 @@
 Each connection is made by a thread that enters the node's network namespace.  Closing ends all sockets and threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

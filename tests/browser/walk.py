@@ -1,7 +1,5 @@
 """Fixtures for browser tests: a virtual cluster, openMosixview on node 1, a browser, and a visitor's actions."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterator, Sequence

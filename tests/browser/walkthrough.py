@@ -4,8 +4,6 @@ tests/e2e/acceptance/test_view_in_browser.py covers an administrator's daily tas
 keyboard use, actions on all nodes, other users, markup in names, and missing data.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

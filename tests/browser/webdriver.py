@@ -3,8 +3,6 @@
 The driver and browser processes end with the session.  Every wait is for a condition and has a deadline.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

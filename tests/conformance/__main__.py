@@ -1,7 +1,5 @@
 """`python -m tests.conformance`: run the rows on a virtual cluster and print (or write) the table."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """Runs one row in one way on a virtual cluster. protocol.py defines the dialogue between program and runner."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

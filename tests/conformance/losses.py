@@ -1,7 +1,5 @@
 """The modes "frequent points" and "with a loss", in which the rows meet recovery."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

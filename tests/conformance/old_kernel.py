@@ -1,7 +1,5 @@
 """Virtual nodes that behave as if they ran the oldest supported kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ The built programs must be in HOME_DIRECTORY/programs, and the user must be able
 need root cannot run here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

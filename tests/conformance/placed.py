@@ -3,8 +3,6 @@
 Nobody has asked for such a start either, so a refused call is a failure here.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.conformance.conversation import Run

@@ -11,8 +11,6 @@ The program writes lines, the runner answers some:
   pass            all checks held; the program exits next
 """
 
-from __future__ import annotations
-
 import abc
 import json
 import os
@@ -180,7 +178,7 @@ class Conversation(abc.ABC):
         said = (done.stdout + done.stderr).strip()
         try:
             said = json.loads(done.stdout)["data"]["message"]
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             pass
         said = re.sub(r"([Pp]rocess) #?\d+", r"\1", said).partition(f" {STAYS}")[0]
         code = "refused" if done.returncode == 255 or "unmovable" in said else "error"

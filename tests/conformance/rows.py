@@ -5,8 +5,6 @@ Options of a row, separated by blanks: "root" (as root, else as the user om), "t
 "ends=N" (exit status, negative: signal), "before=COMMAND" (last; a shell command that root executes at home first).
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Container, Sequence

@@ -4,8 +4,6 @@ The page lists only the rows that did not pass, and counts the others.  The resu
 results.tsv, so that a run of some rows can update the page.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterable, Mapping, Sequence

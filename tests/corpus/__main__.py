@@ -5,8 +5,6 @@ traceback, and some of the work was done away from home.  With --suites, package
 fro instead, and each test's result must equal that at home.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What the corpus consists of: source packages of Debian 12, and batches that are no builds."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -3,12 +3,9 @@
 A speed-up means something only if both runs had the machine to themselves.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -18,7 +15,6 @@ from tests.corpus.trial import Trial
 FILE = "result.json"
 HEADING = f"{'entry':26} {'commit':14} {'speed-up':>8} {'CPU away':>8} {'placed':>6} {'moves':>5}  result"
 _CAUSES_SHOWN = 20
-Stored = TypeVar("Stored", bound=msgspec.Struct)
 
 
 class Result(msgspec.Struct):
@@ -66,7 +62,7 @@ def compare(run: Run, unmoved: Run, run_unmoved: Callable[[], Run]) -> tuple[str
     return "the unmoved run is not reproducible" if run.difference(unmoved) else "", unmoved
 
 
-def load(directory: Path, kind: type[Stored]) -> Stored | None:
+def load[Stored: msgspec.Struct](directory: Path, kind: type[Stored]) -> Stored | None:
     """The result that is stored in an entry's directory."""
     path = directory / FILE
     return msgspec.json.decode(path.read_bytes(), type=kind) if path.exists() else None

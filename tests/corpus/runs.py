@@ -1,7 +1,5 @@
 """Runs an entry as the ordinary user of a virtual node, and reads its results."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import select

@@ -3,8 +3,6 @@
 The same seed makes the same choices, though not at the same instructions.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

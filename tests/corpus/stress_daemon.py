@@ -1,7 +1,5 @@
 """An omdiscd that places every program it knows: home always seems crowded, and no program rests."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """One run of an entry on three new nodes with daemons, and what the cluster has to say about it."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

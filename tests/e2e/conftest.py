@@ -1,7 +1,5 @@
 """A virtual cluster of three nodes shared by the end-to-end tests, and their helper functions."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

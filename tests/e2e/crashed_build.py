@@ -3,8 +3,6 @@
 `python -m tests.e2e.crashed_build` exits with 0 if the build does, with the objects and warnings of a build at home.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -9,8 +9,6 @@ No process stays frozen, nothing runs twice, nothing is left behind.
 Recovery is off here; recovery_faults.py has its cases.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@
 The program must run exactly once.  Only after Go may it be killed, and only by a fault that also kills other guests.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -4,8 +4,6 @@ The exit status is 1 if a case has a wrong outcome.  `python -m tests.e2e.recove
 that contain a word.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """setpe and the init scripts, really run: a daemon in namespaces of its own, without systemd."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """For any input the balancer does not raise, rejects absurd values, and decides reproducibly."""
 
-from __future__ import annotations
-
 import math
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Whatever messages are lost or late, home never considers a body frozen while it still runs."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """`python -m tests.real`: install the programs, move each while it works, print (or write) the table."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

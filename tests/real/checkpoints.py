@@ -1,7 +1,5 @@
 """Saves a running program at random moments, ends it, and restarts it from the file."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

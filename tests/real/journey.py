@@ -1,7 +1,5 @@
 """Runs one program twice in the same directory: once unmoved, and once moved from node to node while it works."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -122,7 +120,7 @@ def migrate(home: Node, pid: int, to: int | str) -> str:
         return ""
     try:
         said = json.loads(done.stdout)["data"]["message"]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         said = (done.stdout + done.stderr).strip()
     return re.sub(r"([Pp]rocess) #?\d+", r"\1", said)
 

@@ -4,8 +4,6 @@ Each works for some seconds and is deterministic; `sources` are files of its dir
 user runs there first.  What it prints counts as a result, except for what matches `varies` (times, speeds).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """`python -m tests.restarts`: take each kind of job through a reboot and a power cut, and print or write the table."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -3,8 +3,6 @@
 Before step N a job writes its PID to $PACE/N.reached, and sleeps until the file $PACE/N exists.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

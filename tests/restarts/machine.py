@@ -1,7 +1,5 @@
 """A machine that can reboot: each boot is a new virtual node, and only a disk lasts from one to the next."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

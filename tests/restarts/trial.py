@@ -1,7 +1,5 @@
 """Runs jobs three times: undisturbed, through a reboot, and through a power cut.  Compares all their files."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re

@@ -4,8 +4,6 @@ Home's helpers share its processor equally, and its own jobs get the rest.  The 
 does the file server of each host.  The costs are those of `bench.counts`, in seconds.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Small simulations with fixed seeds: the real cores on a virtual clock."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 import xml.etree.ElementTree as ElementTree

@@ -1,7 +1,5 @@
 """make -j, xargs -P and pools on two simulated nodes of one CPU."""
 
-from __future__ import annotations
-
 import pytest
 
 from balancer.simulate.batches import BATCHES, speedup

@@ -1,7 +1,5 @@
 """The simulator against what queueing theory says, where there are closed forms."""
 
-from __future__ import annotations
-
 import pytest
 
 from balancer.draw import Draw

@@ -1,7 +1,5 @@
 """A node behind a slow link slows nothing down, and long jobs still use it."""
 
-from __future__ import annotations
-
 import pytest
 
 from balancer.links import LAN, LinkSpeed

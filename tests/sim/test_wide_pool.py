@@ -1,7 +1,5 @@
 """A pool that starts at once on a wide node spreads over the cluster within seconds."""
 
-from __future__ import annotations
-
 import statistics
 from functools import partial
 

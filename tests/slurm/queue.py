@@ -1,7 +1,5 @@
 """Sets up Slurm on a virtual node as the manual says, and uses it as an ordinary user."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

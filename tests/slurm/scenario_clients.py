@@ -1,7 +1,5 @@
 """Programs that submit to Slurm run unchanged, get the right results, and compute mostly on other nodes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

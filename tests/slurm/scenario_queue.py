@@ -1,7 +1,5 @@
 """Slurm runs as many jobs as the cluster has room for, and controls those that are away."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ or was placed, no job was wrong, lost or hung, and nothing is left behind.  A jo
 one of its processes with a crashed host is reported.  Its files are then checked: none may be damaged.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

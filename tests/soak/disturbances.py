@@ -1,7 +1,5 @@
 """What is done to the cluster while the jobs run: moves, interrupted commands, killed daemons, cuts and crashes."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal

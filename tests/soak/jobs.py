@@ -1,7 +1,5 @@
 """Running one workload as an ordinary user, and judging how it ended."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from collections import defaultdict

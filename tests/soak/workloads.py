@@ -1,7 +1,5 @@
 """The programs of the soak test.  Each runs for some seconds in a directory of its own, and always prints the same."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

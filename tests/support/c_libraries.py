@@ -3,8 +3,6 @@
 Set-up fetches them with `python -m tests.support.c_libraries [NAME...]`, so that no test needs the network.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

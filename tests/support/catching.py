@@ -1,7 +1,5 @@
 """Catches one exec as the catcher would.  Mark only a private copy of a program."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Watches a directory as a watch folder does."""
 
-from __future__ import annotations
-
 import os
 import select
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Virtual clusters that serve one test or one file, and the view that a node has of its cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Commands run in a thread of the test process, so hundreds of invocations stay fast.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Creates their directories, keys and configuration, and cleans up after them. The
 seeds, so the loopback interface needs no multicast.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

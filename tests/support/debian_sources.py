@@ -1,7 +1,5 @@
 """Source packages from the Debian mirror that the machine's apt uses.  apt's own sources and lists are left alone."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,13 +1,12 @@
 """Real file systems for the tests of files and recovery, which would otherwise see only the tmpfs of a virtual node."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess
 from collections.abc import Iterator
 
 from omlab.node import Node
+from omprotocol import linux_calls
 from tests.support.capabilities import require
 from tests.support.tiers import slow
 
@@ -47,7 +46,7 @@ def shared_out(usual: str, kinds: tuple[str, ...] = ALL) -> list[object]:
 def empty_disk(kind: str) -> Iterator[str]:
     """The path of a loop device with a new file system.  It is in memory, and goes once it is no longer mounted."""
     require(_MAKE[kind][0], "losetup")
-    with open(os.memfd_create("disk"), "r+b") as image:
+    with open(linux_calls.memfd_create("disk"), "r+b") as image:
         image.truncate(_SIZE_BYTES)
         path = f"/proc/{os.getpid()}/fd/{image.fileno()}"
         _run(*_MAKE[kind], path)

@@ -1,7 +1,5 @@
 """Adds what the daemons have logged during a failed test to its report, since a rare failure may not repeat."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 They use no sockets or processes: functions answer the calls to other nodes, and a move only updates lists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence

@@ -126,7 +126,7 @@ class FaultLab:
         stay(*cluster.nodes.values())
         self.wait_for_map()
 
-    def at_home_on(self, number: int) -> "FaultLab":
+    def at_home_on(self, number: int) -> FaultLab:
         """Return a copy of this lab with another home node."""
         other = copy.copy(self)
         other.home = self.cluster.nodes[number]
@@ -261,7 +261,7 @@ class Program:
         self._asked = 0
         assert self._line() == "ready"
 
-    def __enter__(self) -> "Program":
+    def __enter__(self) -> Program:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -276,7 +276,7 @@ class Program:
     def pid(self) -> int:
         return self.process.pid
 
-    def move(self, to: int | str = 2) -> "Mover":
+    def move(self, to: int | str = 2) -> Mover:
         """Start `migrate` for the program in the background."""
         self.mover = Mover(self.lab.home, self.process, to)
         return self.mover
@@ -377,7 +377,7 @@ class Mover:
     def join(self) -> None:
         self._thread.join(110.0)
 
-    def result(self) -> "CompletedProcess[str]":
+    def result(self) -> CompletedProcess[str]:
         """Wait for the command to exit and return its result."""
         self.join()
         if self._done is None:

@@ -26,6 +26,7 @@ from migrated.criu.page_server import start_page_server
 from migrated.jail.jail import Jail
 from migrated.jail.spec import JailSpec
 from migrated.linux.guest_cgroup import GuestCgroup
+from omprotocol import linux_calls
 
 LIMIT_S = 40.0
 # The real interpreter, because another user may not be able to reach the one in the virtualenv.
@@ -124,7 +125,7 @@ class Guest:
         self.keys = [os.readlink(f"/proc/self/fd/{fd}") for fd in (self.stdin_read, self.stdout_write)]
         assert self.answer() == "ready"
         self.pid = int(self.ask("os.getpid()"))
-        self.pidfd = os.pidfd_open(self.pid)
+        self.pidfd = linux_calls.pidfd_open(self.pid)
 
     def _prepare_child(self) -> None:
         os.setsid()
@@ -216,7 +217,7 @@ class Guest:
     def close(self) -> None:
         self.cgroup.thaw()
         try:
-            signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
+            linux_calls.pidfd_send_signal(self.pidfd, signal.SIGKILL)
         except ProcessLookupError:
             pass
         for pid in (*self._session_members(), *self.descendants):
@@ -254,7 +255,7 @@ class PageStream:
         for relay in self._relays:
             relay.start()
 
-    def __enter__(self) -> "PageStream":
+    def __enter__(self) -> PageStream:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:

@@ -225,7 +225,7 @@ def in_lab(tmp_path: Path, work: Callable[[], object]) -> None:
         (tmp_path / name).chmod(0o777)
 
     def inside() -> None:
-        fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
+        os.unshare(os.CLONE_NEWNS)
         fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
         fs_syscalls.mount("none", "/mnt", "tmpfs", 0, "mode=755")
         for name in ("home", "native"):

@@ -4,8 +4,6 @@ Each child closes all descriptors except its standard streams and the ones it us
 keep a connection alive. The caller reaps the children.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -7,6 +7,7 @@ import stat
 from pathlib import Path
 
 from migrated.linux import fs_syscalls
+from omprotocol import linux_calls
 
 _NAMES = [b"a", b"b", b"c", b"d1", b"d2", b"long" * 60, b"\xff\xfe binary", b"new\nline"]
 _DIRS = [b".", b".", b"d1", b"d2", b"d1/d2"]
@@ -149,7 +150,7 @@ class Script:
         source, target = files[number % len(files)], files[number // 7 % len(files)]
         if os.path.sameopenfile(source, target):
             return None
-        return os.copy_file_range(source, target, number // 3 % 30000, number // 5 % 9000, number // 9 % 9000)
+        return linux_calls.copy_file_range(source, target, number // 3 % 30000, number // 5 % 9000, number // 9 % 9000)
 
     def allowed(self, name: bytes, other: bytes, number: int, files: list[int]) -> object:
         return os.access(name, number % 8)

@@ -1,7 +1,5 @@
 """Draws names that Linux allows and that programs mishandle."""
 
-from __future__ import annotations
-
 import os
 import random
 

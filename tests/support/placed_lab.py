@@ -1,7 +1,5 @@
 """Two virtual nodes, of which the first places the programs that it is told to and moves no process away."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -13,6 +11,7 @@ from typing import Any
 from omlab.cluster import Cluster
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import PIPE, NodeProcess
+from omprotocol import linux_calls
 from tests.support.clusters import ask, configure, own_cluster, wait_for_map
 
 SHELL = os.path.realpath("/bin/sh")
@@ -122,4 +121,4 @@ def send_signal(node: Node, pid: int, number: signal.Signals) -> None:
     """Signal a process of the node, without the delay of starting `kill` there.  It may have ended."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError), contextlib.ExitStack() as stack:
         stack.callback(os.close, directory := os.open(node.path_of(f"/proc/{pid}"), os.O_DIRECTORY))
-        signal.pidfd_send_signal(directory, number)
+        linux_calls.pidfd_send_signal(directory, number)

@@ -3,8 +3,6 @@
 The test is the catcher and the host's daemon.  Home has no daemon, so the placer does without one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -21,7 +19,7 @@ import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -45,7 +43,6 @@ from tests.support.standing_lab import LIMIT_S, OWNER
 
 HOME, HOST, ADDRESS = 1, 2, "127.0.0.1"
 _KEY = bytes(32)
-_Result = TypeVar("_Result")
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -147,7 +144,7 @@ class PlacerRig:
         await ready.wait()
         return port
 
-    async def ask(self, request: PlacerRequest, result: type[_Result]) -> _Result:
+    async def ask[Result](self, request: PlacerRequest, result: type[Result]) -> Result:
         """Raises the placer's MosixError."""
         answer = await asyncio.wait_for(send_request(self.records, request, result), LIMIT_S)
         assert answer is not None

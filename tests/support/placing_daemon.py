@@ -6,8 +6,6 @@ the daemon has chosen is not, and that is the case to test.
 If the first argument is a Python script, that runs in place of the daemon's `main`.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 from collections.abc import Mapping

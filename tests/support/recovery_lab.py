@@ -1,7 +1,5 @@
 """A cluster whose hosts can be lost, and a job whose output shows whether a recovery was right."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os
@@ -13,6 +11,7 @@ from typing import Any
 
 from omlab.node import Node
 from omlab.process import PIPE
+from omprotocol import linux_calls
 from tests.support.clusters import ask, configure, own_cluster
 from tests.support.fault_lab import LEASE_S, PYTHON, FaultLab
 
@@ -64,7 +63,7 @@ def crash(host: Node, shims: Iterable[int], signo: int = signal.SIGKILL) -> None
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
             process = os.open(host.path_of(f"/proc/{shim}"), os.O_DIRECTORY)
             try:
-                signal.pidfd_send_signal(process, signo)
+                linux_calls.pidfd_send_signal(process, signo)
             finally:
                 os.close(process)
 

@@ -1,7 +1,5 @@
 """Drives an interactive shell on a node through a pseudo-terminal, in the style of expect(1)."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

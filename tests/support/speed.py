@@ -1,7 +1,5 @@
 """One measured speed for all daemons of a worker, which saves each of them the measurement at its first start."""
 
-from __future__ import annotations
-
 import functools
 import tempfile
 from pathlib import Path

@@ -86,7 +86,7 @@ class Standing:
         }
         return ProgramStart(**fields | changes)
 
-    def start(self, start: ProgramStart, stats: bool = False, **options: Any) -> "Job":
+    def start(self, start: ProgramStart, stats: bool = False, **options: Any) -> Job:
         """Start a job whose pipes all lead to `Job.output`."""
         reader, writer = os.pipe()
         with contextlib.ExitStack() as on_failure, open(writer, "wb"):
@@ -96,7 +96,7 @@ class Standing:
             on_failure.pop_all()
         return self.jobs[-1]
 
-    def shell(self, script: str, **changes: Any) -> "Job":
+    def shell(self, script: str, **changes: Any) -> Job:
         """Start a shell script and let it run."""
         return self.start(self.describe("/bin/sh", "-c", script, **changes)).go()
 
@@ -130,7 +130,7 @@ class Job:
             event, _ = self.placed.next_event(0)
         return event
 
-    def go(self) -> "Job":
+    def go(self) -> Job:
         event = self.event()
         assert event == JailReady(self.placed.spec.pid), event
         self.placed.request(ReleaseBody())

@@ -3,8 +3,6 @@
 They are installed once below build/, and mounted into the user's home directory on the nodes that start commands.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Daemons that announce other processors than the one that all virtual nodes share."""
 
-from __future__ import annotations
-
 import sys
 
 from omlab.node import DAEMON_LOG, Node

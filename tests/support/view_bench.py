@@ -3,8 +3,6 @@
 The fake answers each verb from a table and records the requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The oracle of the batches accepts undisturbed results, and none that a fault has changed."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """The test of combinations notices each way in which a job can go wrong, and its plans can be repeated."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

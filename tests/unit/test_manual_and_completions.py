@@ -1,7 +1,5 @@
 """Manual pages and completions against the real option parsers: nothing undescribed, nothing described and gone."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The figures of the scaling benchmark, from saved runs and from the kernel's accounting records."""
 
-from __future__ import annotations
-
 import struct
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The table of the scorecard, its main causes, and the file from which it resumes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The tables of docs/admin/configuration.md against the keys and defaults of openmosix.toml."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

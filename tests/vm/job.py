@@ -1,7 +1,5 @@
 """A background job of a user's shell, as that user sees it: PID, output, place and exit status."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from typing import TYPE_CHECKING

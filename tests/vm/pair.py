@@ -4,8 +4,6 @@ The machines reach each other and nothing else, so packages are built in a chroo
 off, and allow for emulation with `[timeouts] scale`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

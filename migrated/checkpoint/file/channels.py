@@ -1,7 +1,5 @@
 """The records of the CHAN frame.  They may only gain fields with defaults."""
 
-from __future__ import annotations
-
 import os
 import socket
 

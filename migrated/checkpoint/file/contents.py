@@ -1,11 +1,11 @@
 """Digests, copies and durability of the job's own files."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os
 from typing import Final
+
+from omprotocol import linux_calls
 
 _CHUNK_BYTES: Final = 1 << 20
 KERNEL_FILES: Final = ("/proc/", "/sys/")
@@ -23,7 +23,7 @@ def copy_range(source: int, offset: int, target: int, target_offset: int, length
     """Copy between two files.  A file system with reflinks shares the blocks that are aligned.  Raises OSError."""
     while length > 0:
         try:
-            count = os.copy_file_range(source, target, length, offset, target_offset)
+            count = linux_calls.copy_file_range(source, target, length, offset, target_offset)
         except OSError as error:
             if error.errno not in _NO_COPY_IN_KERNEL:
                 raise

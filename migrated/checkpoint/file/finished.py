@@ -1,7 +1,5 @@
 """The checkpoint of a job that has finished: it stays, but makes way for the next job.  Errors are OSError."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

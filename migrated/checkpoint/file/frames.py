@@ -3,8 +3,6 @@
 A frame's CRC begins with its number, so that a frame which is missing or out of place is noticed too.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable, Generator
@@ -94,7 +92,7 @@ def head_of(number: int, tag: bytes, *parts: PayloadPart) -> bytes:
 
 def read_frames(
     source: BufferedIOBase, pages: Literal["check", "trust", "skip"] = "check"
-) -> Generator[CheckpointFrame, None, None]:
+) -> Generator[CheckpointFrame]:
     """Read from the first line to END, and yield the frames in between that this release knows.
 
     `pages`: what to do with the memory in PAGES frames, whose CRC is most of the cost.  "skip" reads only their PLACE.

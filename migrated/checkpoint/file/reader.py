@@ -1,14 +1,12 @@
 """Reads and checks a checkpoint file.  Errors are MosixError, with a clause about "it" as the message, and OSError."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from io import BufferedIOBase
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -20,7 +18,6 @@ from migrated.checkpoint.file.records import ID_LIMIT, IDS_MAX, JobFate, SavedFi
 from migrated.checkpoint.file.surroundings import JobSurroundings
 from migrated.core.msgpack_paths import decode
 
-_Record = TypeVar("_Record")
 _JOB: Final = msgspec.msgpack.Decoder(SavedJob)
 _CHANNELS: Final = msgspec.msgpack.Decoder(JobChannels)
 _SURROUNDINGS: Final = msgspec.msgpack.Decoder(JobSurroundings)
@@ -150,7 +147,7 @@ def _place_of(frame: CheckpointFrame) -> tuple[int, int]:
     return owner, position
 
 
-def _decoded(frame: CheckpointFrame, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
+def _decoded[Record](frame: CheckpointFrame, decoder: msgspec.msgpack.Decoder[Record]) -> Record:
     try:
         return decode(bytes(frame.payload), decoder)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:

@@ -1,7 +1,5 @@
 """The records in a checkpoint.  They and the records that they contain may only gain fields with defaults."""
 
-from __future__ import annotations
-
 import enum
 import os
 from typing import Annotated, Final, Literal

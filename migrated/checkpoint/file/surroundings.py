@@ -1,7 +1,5 @@
 """What a checkpoint records of the job's surroundings.  These records may only gain fields with defaults."""
 
-from __future__ import annotations
-
 import os
 import signal
 

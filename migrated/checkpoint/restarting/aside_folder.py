@@ -1,7 +1,5 @@
 """The folder in which a restart keeps what it takes away from the job's files.  Nothing removes it afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

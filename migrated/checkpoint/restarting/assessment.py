@@ -1,7 +1,5 @@
 """Decides whether a checkpoint can be restarted here and now, and whether that would be exact.  Only reads."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

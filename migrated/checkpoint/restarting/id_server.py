@@ -1,7 +1,5 @@
 """Lets a restarter, which lacks the right, choose the ids of the processes and threads that it creates."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

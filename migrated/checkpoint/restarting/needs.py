@@ -1,7 +1,5 @@
 """What root has to provide for a restart.  A process of the job's user reads that from the checkpoint."""
 
-from __future__ import annotations
-
 import socket
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Creates the `JobChannels` of a checkpoint, with the user's rights."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Creates files and directories for a restart, and removes them again if the restart is refused."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ Each connection is made through a temporary listener at the address of one end, 
 job's own listeners are created last, so that no other process can take the place of one of the job's clients.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """The daemon's side of the starter."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

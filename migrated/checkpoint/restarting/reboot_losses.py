@@ -5,8 +5,6 @@ finish with it.  So each such restart leaves a list of its files in /tmp, which 
 A list begins with the latest time at which its job may have run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -5,8 +5,6 @@ streams and the checkpoint.  It sends `progress`, `notice`, `saver`, `redirected
 `started` with the job's name and a pidfd, and at last its wait `status`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json
@@ -34,6 +32,7 @@ from migrated.checkpoint.restarting.set_back import OutputFiles
 from migrated.checkpoint.restarting.stand_in_files import StandInFiles
 from migrated.inplace.restore_threads import ID_CHOOSER
 from migrated.probe.other_holders import identity
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 from omprotocol.temporary_tree import LASTING_PLACE
 
@@ -89,7 +88,7 @@ def keep(client_socket: socket.socket, ids: socket.socket, *, has_pid_namespace:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a shutdown sends it to the job too, whose end is to be told
         if has_pid_namespace:
             command.tell(notice=_NAMESPACE_NOTICE)
-        command.tell([os.pidfd_open(job.pid)], started=job.command[:_NAME_MAX])
+        command.tell([linux_calls.pidfd_open(job.pid)], started=job.command[:_NAME_MAX])
         while (ended := os.wait())[0] != job.pid:
             pass
     command.tell(status=ended[1])

@@ -1,7 +1,5 @@
 """How a restarter is recognised, and how it tells later saves when its job first began."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Final

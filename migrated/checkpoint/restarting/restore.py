@@ -3,8 +3,6 @@
 Every call is made with the user's rights, so the kernel judges whatever the file asks for.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

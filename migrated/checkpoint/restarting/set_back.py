@@ -1,7 +1,5 @@
 """Makes the job's output files fit its checkpoint again.  Whatever that takes away is set aside first."""
 
-from __future__ import annotations
-
 import os
 
 from migrated.checkpoint.file.contents import copy_range

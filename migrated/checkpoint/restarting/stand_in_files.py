@@ -3,8 +3,6 @@
 None of them gets a name that lasts.  The job opens them through the restarter's descriptors in /proc.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -16,6 +14,7 @@ from migrated.checkpoint.file.records import SavedFile
 from migrated.core.deleted_suffix import DELETED
 from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
+from omprotocol import linux_calls
 
 _MEMFD, _MEMFD_NAME_BYTES = "/memfd:", 249
 _OF_TMPFILE = re.compile(r"#\d+")
@@ -64,7 +63,7 @@ class StandInFiles:
         is_memory = name.startswith(_MEMFD) or name + DELETED == SHARED_ANONYMOUS
         fd = _deleted_at(name) if in_place and not is_memory else None
         if fd is None:
-            fd = os.memfd_create(os.fsdecode(os.fsencode(name.removeprefix(_MEMFD))[-_MEMFD_NAME_BYTES:]))
+            fd = linux_calls.memfd_create(os.fsdecode(os.fsencode(name.removeprefix(_MEMFD))[-_MEMFD_NAME_BYTES:]))
         self._modes[fd] = mode
         self._checkpoint.unpack(copy, size, fd)
         return f"/proc/{os.getpid()}/fd/{fd}"

@@ -6,8 +6,6 @@ key.  It reads a StartOrder, and prints one error as JSON, or nothing.  A first 
 the ids and clocks from the checkpoint.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -18,7 +16,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 import msgspec
 
@@ -41,7 +39,6 @@ from omprotocol.errors import MosixError
 from omprotocol.reason import as_utf8
 from omprotocol.timeouts import scaled
 
-_Answer = TypeVar("_Answer")
 _ANSWER_BYTES: Final = 1 << 16
 _START_S: Final = scaled(20.0)
 _MODEST_POLICIES: Final = os.SCHED_BATCH, os.SCHED_IDLE
@@ -126,10 +123,10 @@ def _start(order: StartOrder) -> None:
     os.waitpid(reader, 0)
     ahead_ns = [max(0, saved - now) for saved, now in zip(needs.clocks_ns, uptimes_ns(), strict=True)]
     if any(ahead_ns):  # or a sleep until a given time would last as long as the old uptime
-        syscalls.unshare(CLONE_NEWTIME)
+        os.unshare(CLONE_NEWTIME)
         advance_clocks((ahead_ns[0], ahead_ns[1]))
     if has_pid_namespace := is_any_taken(needs.ids):
-        syscalls.unshare(syscalls.CLONE_NEWPID)
+        os.unshare(os.CLONE_NEWPID)
     _ask_child(
         client_socket,
         partial(_become_restarter, needs, inheritance, client_socket, has_pid_namespace=has_pid_namespace),
@@ -137,9 +134,9 @@ def _start(order: StartOrder) -> None:
     )
 
 
-def _ask_child(
-    client_socket: socket.socket, work: Callable[[socket.socket], None], kind: type[_Answer]
-) -> tuple[int, _Answer]:
+def _ask_child[Answer](
+    client_socket: socket.socket, work: Callable[[socket.socket], None], kind: type[Answer]
+) -> tuple[int, Answer]:
     """Fork a child that has only `client_socket` and the socket that `work` gets.  Return its PID and its answer there.
 
     Raises the error of `work` as a MosixError.  The child is killed then.
@@ -149,7 +146,7 @@ def _ask_child(
         _run_child(client_socket, theirs, work)
     theirs.close()
     ours.settimeout(_START_S)
-    answer: _Answer | NoRestart = NoRestart("not-restarted", "its restarter did not start")
+    answer: Answer | NoRestart = NoRestart("not-restarted", "its restarter did not start")
     with ours, contextlib.suppress(TimeoutError, msgspec.MsgspecError):
         answer = msgspec.json.decode(ours.recv(_ANSWER_BYTES), type=kind | NoRestart)
     if isinstance(answer, NoRestart):
@@ -188,7 +185,7 @@ def _become_restarter(
 ) -> None:
     set_title(ROLE, "")
     if has_pid_namespace:
-        syscalls.unshare(syscalls.CLONE_NEWNS)
+        os.unshare(os.CLONE_NEWNS)
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
         syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
     inheritance.take_settings()

@@ -5,8 +5,6 @@ be another program's.  Such a file is never replaced.  If it is missing, it is p
 Otherwise a cleaner may have taken it from this job, or another job may have finished with it, and the user must decide.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ A listener can be saved, and so can a connection of which no other process has a
 Socket pairs without names are left to `resources/unix/internal.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

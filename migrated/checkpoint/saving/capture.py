@@ -4,8 +4,6 @@ The tree is traced only while its state is read, which takes milliseconds: it wo
 copied while it is merely frozen, and the daemon thaws it if the shim dies then.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -49,6 +47,7 @@ from migrated.ptrace.seize import release_all, seize_tree
 from migrated.resources.cputime.counters import tree_usage
 from migrated.resources.pipes.internal import read_pipes
 from migrated.resources.unix.internal import read_sockets
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 
 _RESTARTER: Final = 1
@@ -119,7 +118,7 @@ class CapturedTree:
             status = os.fstat(fd)
             if status.st_nlink and (name, inode) in writable:
                 raise Unsavable(f"it writes to {name}, which still has another name")
-            if name.startswith("/memfd:") and fcntl.fcntl(fd, fcntl.F_GET_SEALS) & ~fcntl.F_SEAL_SEAL:
+            if name.startswith("/memfd:") and fcntl.fcntl(fd, linux_calls.F_GET_SEALS) & ~linux_calls.F_SEAL_SEAL:
                 raise Unsavable(f"{name} is sealed")
             mode = status.st_mode & 0o777
             self.job.nameless.append(NamelessFile(name, inode, status.st_size, mode, len(self.job.nameless)))

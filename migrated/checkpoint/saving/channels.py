@@ -1,7 +1,5 @@
 """Reads the `JobChannels` of a frozen job, as root.  Errors are Unsavable and OSError."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decides which large files a checkpoint stores: all that can be reflinked, and others up to the user's limit."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

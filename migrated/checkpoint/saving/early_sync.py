@@ -3,8 +3,6 @@
 sync_file_range(2) would leave the data in the disk's cache, whose flush can take most of the time.
 """
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import BinaryIO, Final

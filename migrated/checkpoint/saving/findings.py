@@ -1,7 +1,5 @@
 """What a save or a check tells the saver about the job's protection."""
 
-from __future__ import annotations
-
 import signal
 
 from migrated.checkpoint.file.records import SavedJob

@@ -4,8 +4,6 @@ A script would otherwise go on to its next command, and `make` would delete the 
 when it ends is reported to its parent only when the tracer is gone.  Run as a program, this module is that tracer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -20,6 +18,7 @@ from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
 from migrated.probe.status import parent_of
 from migrated.ptrace.tracee import ptrace_request
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -82,7 +81,7 @@ def _trace(pid: int, run_dir: Path) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     parents, null = [], os.open(os.devnull, os.O_WRONLY)
     with contextlib.suppress(ProcessLookupError):  # the shutdown has just ended it
-        parents = [os.pidfd_open(parent_pid)] if parent_pid else []  # 0: it is outside this PID namespace
+        parents = [linux_calls.pidfd_open(parent_pid)] if parent_pid else []  # 0: it is outside this PID namespace
     with _lock_file(run_dir) as lock:
         ptrace_request(_SEIZE, pid)
         os.write(1, _HIDDEN)

@@ -4,8 +4,6 @@ sem_open(3) maps a file under a random name, links it to the semaphore's name, a
 processes map the second name, which may be deleted later.  After a restart they must all share one file again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Leaves the caches of nscd out of a checkpoint.  A restarted process has a page that tells it to ask the daemon."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Runs with the user's rights.  Errors are MosixError, with a clause as the message, and OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -4,8 +4,6 @@ A job must be able to move, since a restart is a restore in place.  But no deput
 also be complete in itself, except for its standard streams and its files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

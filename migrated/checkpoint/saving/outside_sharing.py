@@ -3,8 +3,6 @@
 Runs as root, and only reads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterator

@@ -1,13 +1,10 @@
 """Sends a tree's private memory to the writer: in rounds while it runs, and the rest while it is frozen."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TypeVar
 
 from migrated.checkpoint.file import frames
 from migrated.checkpoint.file.frames import PAGES_BYTES, PLACE, FrameWriter
@@ -25,8 +22,6 @@ from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.process_state import BodyState
 from migrated.ptrace.protected_pages import TracingThread
 from omprotocol.errors import MosixError
-
-_Result = TypeVar("_Result")
 
 
 class PageSender:
@@ -48,7 +43,7 @@ class PageSender:
                     # This descriptor does not follow an execve(2), so the check holds for all that it reads.
                     memory = opened.enter_context(ProcessMemory(part.pid, keeps_sharing=True))
                     is_open = _is_open_to(self._user, part.pid)
-                except (FileNotFoundError, ProcessLookupError, MosixError):  # it has ended
+                except FileNotFoundError, ProcessLookupError, MosixError:  # it has ended
                     continue
                 if is_open:
                     sent.data[part.pid] += self._send_early(part.pid, memory, part.runs)
@@ -57,7 +52,7 @@ class PageSender:
     def finish(self) -> None:
         """`end_rounds` does that."""
 
-    async def in_thread(self, work: Callable[[], _Result]) -> _Result:
+    async def in_thread[Result](self, work: Callable[[], Result]) -> Result:
         """The socket's time-out bounds it."""
         return await asyncio.to_thread(work)
 

@@ -3,8 +3,6 @@
 Only the freeze shows which of them are still current.  Those are copied into the checkpoint when the job runs again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

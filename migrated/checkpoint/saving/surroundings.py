@@ -1,7 +1,5 @@
 """Gathers a job's surroundings for a save or a check, and says what they mean for its restart.  Runs as the user."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

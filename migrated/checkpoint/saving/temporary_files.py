@@ -6,8 +6,6 @@ since the job began, or whose path the job has in its arguments, its environment
 listed, so that a restart can say what is gone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

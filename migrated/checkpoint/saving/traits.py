@@ -3,8 +3,6 @@
 A check freezes the job and brings it home, so the saver asks for a check only when the job shows a new trait.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

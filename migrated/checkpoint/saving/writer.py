@@ -4,8 +4,6 @@ The file gets its name only when it is complete and durable.  Until the shim has
 of this process lets the job run on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import itertools

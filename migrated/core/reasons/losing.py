@@ -1,7 +1,5 @@
 """Why a job would be lost with its host: it has no recovery point, or has done something since that voids it."""
 
-from __future__ import annotations
-
 import enum
 
 from omprotocol.catalog import Catalog

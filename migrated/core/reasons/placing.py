@@ -1,7 +1,5 @@
 """Why a program starts at home although another node has a free processor."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

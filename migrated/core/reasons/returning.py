@@ -1,7 +1,5 @@
 """Why a body cannot be restored in place."""
 
-from __future__ import annotations
-
 import enum
 
 from omprotocol.catalog import Catalog

@@ -1,7 +1,5 @@
 """Why a process stays where it is.  docs/user/what-moves.md explains the common reasons."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Why home cannot take back what a job has done to files since its recovery point."""
 
-from __future__ import annotations
-
 import enum
 
 from omprotocol.catalog import Catalog

@@ -3,8 +3,6 @@
 SIGHUP, SIGINT, SIGQUIT and SIGTERM count even if they have a handler, since such a handler usually exits.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -6,23 +6,20 @@ A job can also wait for an answer without sleeping.  An input that arrives right
 suggests that.  The job's output is then not held for a while, in proportion to the time that it has lost.
 """
 
-from __future__ import annotations
-
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 HELD_BYTES_MAX: Final = 192 << 10
 """Held output is not acknowledged.  This stays below the window of a relay, so that holding never blocks the writer."""
 HELD_ITEMS_MAX: Final = 16384
 _SETTLING_S: Final = 0.1
 ANSWER_S: Final = 1.0
-_Item = TypeVar("_Item")
 
 
-class HeldOutput(Generic[_Item]):
+class HeldOutput[Item]:
     """The held messages of one job, in order.  Times are seconds on one clock."""
 
     def __init__(self) -> None:
-        self._items: list[_Item] = []
+        self._items: list[Item] = []
         self._size_bytes = 0
         self._since_s = self._released_s = self._unanswered_s = 0.0
         self._had_input = False
@@ -30,7 +27,7 @@ class HeldOutput(Generic[_Item]):
     def __len__(self) -> int:
         return len(self._items)
 
-    def add(self, item: _Item, size_bytes: int, now_s: float) -> bool:
+    def add(self, item: Item, size_bytes: int, now_s: float) -> bool:
         """Hold `item`.  Returns False, without taking it, if it does not fit."""
         if self._size_bytes + size_bytes > HELD_BYTES_MAX or len(self._items) >= HELD_ITEMS_MAX:
             return False
@@ -44,7 +41,7 @@ class HeldOutput(Generic[_Item]):
         """Whether to take a point for it.  Not at once: a job that has printed is often about to exit, or to sleep."""
         return bool(self._items) and now_s - self._since_s >= _SETTLING_S
 
-    def take(self, now_s: float) -> list[_Item]:
+    def take(self, now_s: float) -> list[Item]:
         """Return all items, to be passed on or dropped."""
         items, self._items, self._size_bytes = self._items, [], 0
         if items:

@@ -4,8 +4,6 @@ Such a job writes, is silent until its writes are passed on, gets some input, an
 can look like that once.  So it takes two such holds in a row.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _BURST_S: Final = 0.5

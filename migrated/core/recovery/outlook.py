@@ -1,7 +1,5 @@
 """What the loss of its host would mean for a job.  Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ After a point that took t, the next waits t / `share`.  The wait doubles with ea
 once.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.recovery.terms import RecoveryTerms

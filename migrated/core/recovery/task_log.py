@@ -5,8 +5,6 @@ logged ones instead of delivering them again; see moscmd/wide_tools/python/openm
 across upgrades, so the layouts here never change.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The settings of recovery, and how long home waits for a silent host.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What can be done with a message on the link without voiding the recovery point."""
 
-from __future__ import annotations
-
 import enum
 
 

@@ -1,30 +1,24 @@
 """Whether a job's recovery point is valid: it is until the job does something that home cannot take back.  Pure."""
 
-from __future__ import annotations
-
-from typing import Generic, TypeVar
-
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.reason import NO_REASON, Reason
 
-_Point = TypeVar("_Point")
 
-
-class PointValidity(Generic[_Point]):
+class PointValidity[Point]:
     """One job's valid `point`, taken at `taken_s`; or None, and the reason `why_none`."""
 
     def __init__(self, why_none: Reason | None = None) -> None:
-        self.point: _Point | None = None
+        self.point: Point | None = None
         self.taken_s = 0.0
         self.why_none = why_none or WhyLost.NO_POINT_YET()
 
-    def begin(self, point: _Point, now_s: float) -> _Point | None:
+    def begin(self, point: Point, now_s: float) -> Point | None:
         """`point` is complete, and the job has not run since.  Returns the point that it replaces."""
         before, self.point, self.taken_s, self.why_none = self.point, point, now_s, NO_REASON
         return before
 
-    def void(self, why: Reason) -> _Point | None:
+    def void(self, why: Reason) -> Point | None:
         """Call this before each effect that cannot be taken back.  Returns the point that was valid until now.
 
         Without one, the earlier reason stays.

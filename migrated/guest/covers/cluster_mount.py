@@ -1,7 +1,5 @@
 """Gives a jail its /mfs: a mount that this node's client serves (jail/cluster_mounts.py), or else a RecallMount."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -46,7 +44,7 @@ class ClusterMount:
             user = JailUser(spec.home, spec.uid, dict(spec.users).get(spec.uid, ""), spec.private_uid)
             try:
                 await in_jail(init_pid, partial(_mount, at_home, client, user, io.FileIO(open_device(), "r+")))
-            except (FileNotFoundError, NotADirectoryError):  # then the guest has no /mfs at home either
+            except FileNotFoundError, NotADirectoryError:  # then the guest has no /mfs at home either
                 return
             await in_jail(init_pid, partial(show_inner_root, at_home))
         elif at_home:

@@ -15,8 +15,6 @@ program that makes its system calls itself, as one of Go does, each lookup is ex
 So is each open of musl, which the hooks do not reach.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -96,7 +94,7 @@ def examine(call: InterceptedCall, root: int, originals: Container[int]) -> Home
             if own_id(status, "NStgid") != root:  # its user knows the child's name, but not these numbers
                 return need._replace(action=f"inspect processes with {status['Name']}")
         return need
-    except (OSError, OverflowError, KeyError, ProcessGone):
+    except OSError, OverflowError, KeyError, ProcessGone:
         return None  # the kernel reports the error
 
 
@@ -178,7 +176,7 @@ def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack
     try:
         fd = open_path(lookup.tid, start, lookup.path, proc_device, follows=follows, on_step=note)
         opened.callback(os.close, fd)
-    except (OSError, Unresolved):
+    except OSError, Unresolved:
         if steps and _NUMBERED.fullmatch(steps[-1]):
             return HomeNeed(f"use {steps[-1]}", steps[-1])
     for step in steps:

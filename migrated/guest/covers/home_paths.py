@@ -1,7 +1,5 @@
 """A RecallMount that asks home first: a path that home lacks does not exist, and some files are read from there."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -8,8 +8,6 @@ ancestors are covered too by stand-ins.
 No mount can cover a PID that the jail lacks; see examined_lookups.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

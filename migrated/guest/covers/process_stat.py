@@ -4,8 +4,6 @@ Programs know a process again by its PID and start time.  Few read the file, so 
 opens it (examined_lookups.py).  The kernel removes the mount when the process is reaped.  Source: proc_pid_stat(5).
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import stat
@@ -51,7 +49,7 @@ class StatCover(HomePaths):
         try:
             self._real.seek(0)
             stat = ProcStat(self._real.read())
-        except (OSError, ValueError):  # the process has been reaped, or the jail has ended
+        except OSError, ValueError:  # the process has been reaped, or the jail has ended
             self._fail(head.unique, errno.ESRCH)
             return
         name, fields = stat.name, stat.fields

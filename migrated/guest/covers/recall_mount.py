@@ -9,8 +9,6 @@ time, so their use costs nothing.
 A thread of its own reads the requests, because the shim's loop itself looks at the files that a guest has open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -36,7 +34,6 @@ from migrated.mfs.protocol.mount import mount_fuse, open_device
 Enter = Callable[[int, Callable[[int], None], str], None]
 """Called with a thread's ID on this machine, a function that ends its system call with an errno, and the path."""
 _log = logging.getLogger(__name__)
-_CLONE_FS: Final = 0x200
 _CHOICE: Final = InitChoice(flags=InitFlag.PARALLEL_DIROPS, max_write=4096)
 _REQUEST_BYTES: Final = 16384
 _FOREVER_S: Final = 1 << 30
@@ -211,8 +208,8 @@ async def in_jail(init_pid: int, work: Callable[[], None]) -> None:
 
     def enter() -> None:
         with open(f"/proc/{init_pid}/ns/mnt", "rb", buffering=0) as namespace:
-            fs_syscalls.unshare(_CLONE_FS)
-            fs_syscalls.setns(namespace.fileno(), fs_syscalls.CLONE_NEWNS)
+            os.unshare(os.CLONE_FS)
+            os.setns(namespace.fileno(), os.CLONE_NEWNS)
         work()
 
     thread = ThreadPoolExecutor(1)

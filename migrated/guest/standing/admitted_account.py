@@ -1,7 +1,5 @@
 """Notices that a uid has changed hands under a standing jail whose jobs run as a declared account."""
 
-from __future__ import annotations
-
 import asyncio
 
 from migrated.linux.credentials import account_name

@@ -1,7 +1,5 @@
 """Tells home that the execve(2) of a placed job can no longer fail.  Home asks only for jobs that need this known."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final
@@ -19,7 +17,7 @@ def is_running(body: int) -> bool:
     """Whether the body has left the spawner's code, or has ended."""
     try:
         return not stat_fields(body).flags & _PF_FORKNOEXEC
-    except (ProcessVanished, OSError):
+    except ProcessVanished, OSError:
         return True
 
 

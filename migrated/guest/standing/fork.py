@@ -1,7 +1,5 @@
 """Makes a body by a fork in a standing jail.  It waits before the execve(2) of its program."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Sequence

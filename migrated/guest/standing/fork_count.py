@@ -4,8 +4,6 @@ A thread with any other id might be unable to come home.  Each child costs the p
 the fork would at home.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A compiler jail shows home's files with their devices in their inode numbers.  Home needs the real numbers."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 

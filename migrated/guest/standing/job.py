@@ -3,8 +3,6 @@
 Whatever fails before the program runs is answered with Failed, and home runs the program itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

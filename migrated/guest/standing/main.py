@@ -3,8 +3,6 @@
 Like a guest shim, it opens its ports, prints them, forks the FUSE proxy and waits for home.  It ends with its link.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 When the lease lapses, all jobs are frozen and none starts.  When the link ends, all are killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

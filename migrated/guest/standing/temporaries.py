@@ -7,8 +7,6 @@ This applies only if the user has not chosen another directory than /tmp.  Jobs 
 sixteenth of the host's memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

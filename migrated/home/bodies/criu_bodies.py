@@ -1,7 +1,5 @@
 """The bodies that CRIU restores: from a dump of the frozen original, or of the body on its previous host."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import dataclass

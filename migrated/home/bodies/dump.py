@@ -1,7 +1,5 @@
 """The CRIU dump of a frozen tree at home.  The pages go to a sink, and the tree stays frozen and able to run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 A `BodySource` says where the body comes from.  criu_bodies.py has the two that restore a dump.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from migrated.home.dispatch import HomeDispatcher

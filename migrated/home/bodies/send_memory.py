@@ -4,8 +4,6 @@ The page stream reads directly from the originals.  A dump cannot leave shared o
 with much of it uses the page server; otherwise home would have to store a copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from dataclasses import dataclass

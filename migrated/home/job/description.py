@@ -1,7 +1,5 @@
 """What home knows about a job.  Plain data, without descriptors, so it can be stored."""
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.core.processor_history import ProcessorHistory

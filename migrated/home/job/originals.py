@@ -1,7 +1,5 @@
 """The processes that a job has left at home: the deputies of its root and its descendants, and their channels."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """What a home shim knows about the request that it is carrying out."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from dataclasses import dataclass
 

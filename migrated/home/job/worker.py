@@ -1,7 +1,5 @@
 """A job as the worker of a pool."""
 
-from __future__ import annotations
-
 from migrated.core.lock_use import LockUse
 from migrated.core.page_runs import Run
 from migrated.core.recovery.task_log import QueueTransfer

@@ -3,8 +3,6 @@
 That costs no traffic and no standstill, and a short job needs no other point.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

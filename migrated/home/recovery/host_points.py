@@ -6,8 +6,6 @@ pages written since.
 A message that passes after the capture, and that the captured state therefore lacks, spoils the new point.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Looks after a job between two moves: takes its recovery points, and starts a recovery when its host is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ It holds the job's output, logs its input, and voids the point before any other 
 for files (`migrated.mfs.server.undo`).  Nothing here waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

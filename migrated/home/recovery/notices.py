@@ -1,7 +1,5 @@
 """Tells the user, the log and the daemon's counters what the loss of a host has meant for a job."""
 
-from __future__ import annotations
-
 import logging
 
 from migrated.home.recovery.terminal import show

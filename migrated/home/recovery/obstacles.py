@@ -1,7 +1,5 @@
 """Checks that a captured tree can serve as a recovery point, so that a job is called recoverable only if it is."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -8,8 +8,6 @@ A new file is begun when one has twice the size of its last point.  The files le
 2 GiB if that is less.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -6,8 +6,6 @@ been removed or replaced gets the name of a deleted file, which a restore accept
 On a network file system a descriptor would keep a removed file in its directory, so a file there must be unchanged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -3,8 +3,6 @@
 A `SavedPoint` is a captured tree (saved_point.py).  An `ExecPoint` is the start of a placed job (placer/exec_point.py).
 """
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Iterable
 from typing import ClassVar, NamedTuple

@@ -4,8 +4,6 @@ Until the files are undone, a failure leaves the job waiting for its host.  Afte
 finds what the rollback has taken away in the directory that a notice names.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

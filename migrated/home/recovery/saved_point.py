@@ -1,7 +1,5 @@
 """A recovery point that is a captured tree, and the input and signals that home has sent it since."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import mmap

@@ -1,7 +1,5 @@
 """Shows a notice on a job's terminal."""
 
-from __future__ import annotations
-
 from migrated.deputy.terminal_notice import as_notice, tell_terminal
 from migrated.home.state import HomeState
 

@@ -3,8 +3,6 @@
 An effect voids the point unless it is named here or in migrated/relay/treatments.py.
 """
 
-from __future__ import annotations
-
 import signal
 from typing import Final
 

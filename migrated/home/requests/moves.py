@@ -3,8 +3,6 @@
 Between two moves it runs the supervisor of the body, and the keeper of its recovery point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,16 +1,11 @@
 """The retry loop of a move.  The type of an error says whether another attempt follows, and after what wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from migrated.resources.interface.errors import Pinned
 from omprotocol.errors import MosixError
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -40,7 +35,7 @@ class Retries:
         """The first rule that still allows a retry after `error`."""
         return next((rule for rule, left in self._left.items() if left and rule.matches(error)), None)
 
-    async def run(self, attempt: Callable[[], Awaitable[_Result]]) -> _Result:
+    async def run[Result](self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Return the result of the first attempt that succeeds, or raise the error of the last."""
         while True:
             try:

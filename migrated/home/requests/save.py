@@ -1,7 +1,5 @@
 """Carries out a request to save a tree that is at home: sends it to its user's writer, and then stops or ends it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -88,7 +86,7 @@ async def _send_rounds(home: HomeState, request: SaveRequest, user: Credentials,
             return
         _examine(home, request, user)
         await begin_tracking(home, layout, pages.precopy)
-    except (MosixError, FileNotFoundError, ProcessLookupError):
+    except MosixError, FileNotFoundError, ProcessLookupError:
         return
     finally:
         _settle(home)

@@ -1,7 +1,5 @@
 """PID 1 of a standing jail, from its fork until it becomes the spawner."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal
@@ -51,8 +49,8 @@ def _build(spec: JailSpec, fuse_fd: int | None, sock: socket.socket) -> None:
     os.chdir("/")
     os.umask(0o022)
     os.setsid()
-    namespaces = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS
-    syscalls.unshare(namespaces | CLONE_NEWTIME)
+    namespaces = os.CLONE_NEWNS | os.CLONE_NEWNET | os.CLONE_NEWIPC | os.CLONE_NEWUTS
+    os.unshare(namespaces | CLONE_NEWTIME)
     advance_clocks(spec.clocks_ahead_ns)
     rootfs.disable_imports()
     rootfs.build(spec, fuse_fd, None, lambda: send_event(sock, RootMounted()))

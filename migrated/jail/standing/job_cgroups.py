@@ -11,8 +11,6 @@ Creating and removing a group costs more than starting a job, so a job's group i
 The first job sets the limits, which are those of its user's slice at home.  A job with other limits runs at home.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -4,8 +4,6 @@ The spawner runs as root and trusts its packets, while a ProgramStart comes from
 validated here.
 """
 
-from __future__ import annotations
-
 import array
 import enum
 import os

@@ -1,7 +1,5 @@
 """The handle by which a supervisor controls one job of a standing jail."""
 
-from __future__ import annotations
-
 import array
 import contextlib
 import errno

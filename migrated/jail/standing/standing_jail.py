@@ -4,8 +4,6 @@ The jobs share the jail's root file system, its empty network namespace, its IPC
 limits.  Killing the supervisor kills the jail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -41,6 +39,7 @@ from migrated.linux import private_uid, seqpacket, user_namespace
 from migrated.linux.credentials import give_to
 from migrated.linux.fs_syscalls import drop_unused_inodes
 from migrated.linux.poll import readable
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -88,7 +87,7 @@ class StandingJail:
             self.init_pid = fork_init()
             if self.init_pid == 0:
                 run_standing_init(self._template, theirs)
-        self._init_pidfd = os.pidfd_open(self.init_pid)  # -1 after `kill` has succeeded
+        self._init_pidfd = linux_calls.pidfd_open(self.init_pid)  # -1 after `kill` has succeeded
         self._sock.setblocking(False)
         self._cgroups: JobCgroups | None = None
         self._numbers = itertools.count()
@@ -254,12 +253,12 @@ class StandingJail:
         if self._cgroups is not None:
             self._cgroups.freezer.kill_all()  # first, because killing init would let the jobs run a moment longer
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
+            linux_calls.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
         self._sock.close()
         if not readable([self._init_pidfd], timeout_s):
             return False
         with contextlib.suppress(ChildProcessError):  # an earlier attempt has reaped it
-            os.waitid(os.P_PIDFD, self._init_pidfd, os.WEXITED)
+            os.waitid(linux_calls.P_PIDFD, self._init_pidfd, os.WEXITED)
         if self._cgroups is not None and not self._cgroups.remove(timeout_s):
             return False
         os.close(self._init_pidfd)

@@ -4,8 +4,6 @@ A placed job has no network.  It is recalled before it gets into a state that a 
 That is a precaution: if the recall fails, the call runs on the host.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import os

@@ -4,8 +4,6 @@ Jobs that share a terminal at home have a session each on the host, and a termin
 job therefore gets a devpts instance of its own, in which its terminal has the number that it has at home.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -3,8 +3,6 @@
 Mechanisms ask the record, never a type's name.  A type that is not listed is trusted with nothing.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Sources: quotactl(2), linux/btrfs.h, and the kernel's fs/btrfs/sysfs.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno
@@ -49,7 +47,7 @@ def quota_left_bytes(fd: int, owners: tuple[int, int] | None = None, *, by_subvo
     if by_subvolume:
         try:
             return list(_left_in_groups(fd))
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             return [0]
     status = os.fstat(fd)
     own = os.geteuid(), os.getegid()

@@ -5,8 +5,6 @@ uid 128 instances and 128 groups by default, and each job that is away needs som
 of its own, which no account has.  Source: inotify_new_group and fanotify_init in fs/notify/.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

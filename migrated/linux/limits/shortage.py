@@ -1,7 +1,5 @@
 """Recognises a missing resource, which must not be taken for an object that is gone."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import functools

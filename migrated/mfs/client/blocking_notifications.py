@@ -4,8 +4,6 @@ The kernel holds such locks until home replies. A thread blocked on one survives
 descriptor open, so the descriptor's owner must answer every request until `end` returns.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

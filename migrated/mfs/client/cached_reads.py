@@ -6,8 +6,6 @@ Only a thread of its own touches the cache.  The proxy waits for that thread as 
 the same bytes.  If the disk is slower still, or stalls, the READs pass the cache by for a while.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -7,8 +7,6 @@ lease lasts.  Home sends some replies before the kernel asks (see mfs/server/sta
 `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import stat
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases and wri
 and proxy_modes). Never waits for home: the caller polls the descriptors.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import errno
@@ -353,7 +351,7 @@ class ProxyConnection:
                 count = self._stream.send(self._out[self._out_start : end])
                 self._out_retry = 0
                 self._out_start += count
-        except (BlockingIOError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantWriteError:
             if not self._secure:
                 self._out_retry = 0
             return

@@ -4,8 +4,6 @@ The caller keeps owning the descriptor. It must not touch a path below the mount
 deadlock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -8,8 +8,6 @@ until the name has expired.
 A call that changes the directory checks the permissions once more, under the lock. Such a GETATTR must pass.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable

@@ -4,8 +4,6 @@ FUSE has no request for such an open.  But home lets no attributes of a FIFO be 
 when it checks the permissions.  Source: fuse_permission in fs/fuse/dir.c.
 """
 
-from __future__ import annotations
-
 import stat
 from typing import Final
 

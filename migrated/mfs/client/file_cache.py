@@ -9,8 +9,6 @@ limit and the room that is left.  A proxy takes from that room what it stores.  
 removes the files that have been unused for longest.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hmac

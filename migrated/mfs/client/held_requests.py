@@ -1,7 +1,5 @@
 """The FUSE requests that the proxy leaves to its shim, which recalls their jobs."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -5,8 +5,6 @@ and after every read checks that this file has not changed. Names, attributes an
 doubt the read goes to home.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

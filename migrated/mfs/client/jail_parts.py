@@ -1,7 +1,5 @@
 """What the FUSE proxy of a jail has, and the client of /mfs has not. Plain data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from migrated.mfs.client.cached_reads import CachedReads

@@ -4,8 +4,6 @@ The kernel names the calling thread by its ID in the standing jail.  Each job ha
 The proxy looks the namespace up while the thread waits for its reply, and puts the job's number in place of the ID.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import mmap
@@ -17,6 +15,7 @@ from typing import Final
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, changes_something
+from omprotocol import linux_calls
 
 _THREAD: Final = struct.Struct("=I")
 _THREAD_AT: Final = 32
@@ -54,7 +53,7 @@ class JobNumbers:
         """
         loop = asyncio.get_running_loop()
         namespace = os.stat(f"/proc/{init_pid}/ns/pid").st_ino
-        slot, entry, pidfd = namespace % _SLOTS, namespace << 32 | job, os.pidfd_open(init_pid)
+        slot, entry, pidfd = namespace % _SLOTS, namespace << 32 | job, linux_calls.pidfd_open(init_pid)
 
         def remove() -> None:
             if self._entries[slot] == entry:

@@ -3,8 +3,6 @@
 The kernel names the calling thread by its ID in the PID namespace of the mount, which is one below the proxy's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

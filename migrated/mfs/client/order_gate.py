@@ -26,8 +26,6 @@ drops a page only under the lock of that page. Each writes its messages in order
 /mfs has only step 2a, and its notifier drops the pages too. `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping

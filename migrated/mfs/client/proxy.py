@@ -4,8 +4,6 @@ It always closes the FUSE descriptor when it ends. That fails all waiting reques
 gone. Stop the proxy through `stop_fd` rather than killing it (see blocking_notifications).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -4,8 +4,6 @@ A connection begins in `ProxyMode`, and home announces any other with its first 
 compiler_mode.  The methods take whole messages, and `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode

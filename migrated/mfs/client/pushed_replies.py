@@ -4,8 +4,6 @@ Home treats them as cached by the kernel, so they end with the same invalidation
 lookup, so the proxy sends a FORGET for one that it drops.  `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.mfs.protocol.fuse_constants import Opcode

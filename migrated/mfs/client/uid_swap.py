@@ -4,8 +4,6 @@ So the rest of the client, and the servers, see only home's uids.  The kernel wo
 the guest's user namespace, but would then refuse the shim and CRIU all access.  Source: include/uapi/linux/fuse.h.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

@@ -8,8 +8,6 @@ The last close of a file raises FAN_CLOSE_WRITE, which voids a recovery point un
 shim sends the deputies' open files over first, and answers only when it has no copy of them left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Where a jail may have /mfs.  Changes below it bypass home's file server, which must notice each path into it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _USUAL_MOUNT_POINT: Final = "/mfs"

@@ -8,8 +8,6 @@ GMAC is much faster than SHA-256 on most processors.  Under a key that is chosen
 megabytes collide with a probability below 2**-110.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

@@ -3,8 +3,6 @@
 All file servers and proxies of a node share one table in the run directory, so each version of a file is read once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

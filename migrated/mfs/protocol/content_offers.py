@@ -3,8 +3,6 @@
 A digest is withdrawn before any reply that could show the host's kernel a newer state of the file.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

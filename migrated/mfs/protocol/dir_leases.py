@@ -9,8 +9,6 @@ Home counts each carried reply as a lookup, so the proxy sends a FORGET for thos
 seconds.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from collections.abc import Collection, Mapping

@@ -9,8 +9,6 @@ A home without SELinux labels reports them as unsupported, as NFS does, rather t
 reply, but only "unsupported" stops `ls -l` from asking for every file.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import os

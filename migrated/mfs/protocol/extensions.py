@@ -4,8 +4,6 @@ Home sends them like the kernel's notifications (`Notify`), and the proxy consum
 does not know.  /mfs can have the previous release at the other end, so its values must not change.
 """
 
-from __future__ import annotations
-
 import enum
 
 

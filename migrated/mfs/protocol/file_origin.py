@@ -1,7 +1,5 @@
 """Where and how a file was when the file server opened it.  The working directory must be /proc/self/fd."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

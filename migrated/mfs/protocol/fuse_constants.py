@@ -4,8 +4,6 @@ Each has the kernel's name without its prefix. The module is pure, and is shared
 that are compared on every request are plain integers, since accessing an enum member takes ten times as long.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The FUSE INIT handshake: its two structures, and the negotiation of version and flags. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 

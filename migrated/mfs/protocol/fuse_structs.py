@@ -4,21 +4,17 @@ Numbers are in native byte order ("="), which all nodes of a cluster must share.
 and nothing else.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 Buffer = bytes | bytearray | memoryview
-
-T = TypeVar("T", bound=tuple[Any, ...])
 
 
 class WireError(ValueError):
     """A message that does not follow the protocol."""
 
 
-class Layout(Generic[T]):
+class Layout[T: tuple[Any, ...]]:
     """One structure of the protocol: pack() and unpack() between bytes and a named tuple."""
 
     __slots__ = ("_struct", "_type", "pack", "pack_into", "size")

@@ -4,8 +4,6 @@ Pure: it knows nothing of file systems, sockets or /dev/fuse. Messages are self-
 bytes are the length), so the same bytes travel over any stream. A malformed message raises WireError.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from collections.abc import Iterator, Sequence

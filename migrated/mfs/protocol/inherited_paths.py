@@ -1,7 +1,5 @@
 """The paths of the regular files that a placed job inherits (see mfs/server/standing/inherited_files.py). Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.deleted_suffix import DELETED

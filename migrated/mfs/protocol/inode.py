@@ -1,7 +1,5 @@
 """The file server's record of one inode that the host's kernel knows. Plain data."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -8,8 +8,6 @@ shim's message waits for the echo.
 On a standing connection, the shim can also have the server look for the changes that inotify does not report.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import select

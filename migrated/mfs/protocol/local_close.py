@@ -5,8 +5,6 @@ file system for its errors. If it exports no such file system, it says so once. 
 since it sees every write and every lock request.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

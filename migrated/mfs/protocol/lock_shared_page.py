@@ -1,7 +1,5 @@
 """The memory in which a home shim and its file server share lock state without exchanging messages."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Mapping

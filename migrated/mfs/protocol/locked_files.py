@@ -5,8 +5,6 @@ kernel asks for the size. No other process should write while the lock is held, 
 stat(2) always goes to home, and any change that home reports ends what the proxy knows.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.file_locks import TO_THE_END, WRITE

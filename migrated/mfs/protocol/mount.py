@@ -4,8 +4,6 @@ When the last copy of a mount's /dev/fuse descriptor is closed, the kernel abort
 process gets an error. Only `show_inner_root` accesses a path below the mount point, which waits for the server.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

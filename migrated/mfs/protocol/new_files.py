@@ -5,8 +5,6 @@ Until the first write is sent, home reports any change to the file, so a copy on
 goes to home, which alone knows the times. `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from typing import Final, NamedTuple

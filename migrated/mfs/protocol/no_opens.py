@@ -4,8 +4,6 @@ Home answers the first of each with ENOSYS, which holds for the whole mount.  A 
 handle 0, and Linux 6.1 sends no RELEASE even for one that was.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from typing import Final

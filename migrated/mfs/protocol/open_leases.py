@@ -8,8 +8,6 @@ The undo log must know what each job has read. So the proxy reports each open th
 that travels with the next request.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """Replies that home sends before the host's kernel asks: their format, and the cache on the host."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

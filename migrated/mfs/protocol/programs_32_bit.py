@@ -5,8 +5,6 @@ answers with the error NEEDS_HOME followed by the path, and the proxy holds the 
 system call recalls the job.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

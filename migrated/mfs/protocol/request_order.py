@@ -8,8 +8,6 @@ usually none is. Otherwise it asks the proxy for a flush, which is complete when
 and home has carried out what was in it.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import select

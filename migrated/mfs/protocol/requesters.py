@@ -4,8 +4,6 @@ A FUSE request has only a uid, which says neither the user's home nor its name t
 next.  It gets no reply.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 It lies in the padding of the header, which the kernel clears.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _MARK_AT: Final = 38

@@ -8,8 +8,6 @@ mount gives a *stand-in*.  The proxy holds each request for one, and the job is 
 The lookup itself is not held, since it locks the directory against the invalidations that a recall waits for.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

@@ -4,8 +4,6 @@ They are in memory that a shim shares with the MFS process it forks. On the host
 write_behind), and at home flushes of invalidations (see invalidation_order).
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import mmap

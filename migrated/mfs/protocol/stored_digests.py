@@ -4,8 +4,6 @@ The file exists only between an orderly stop and the next start.  After a power 
 that were read under its ctime, so no digest may survive one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from typing import Final

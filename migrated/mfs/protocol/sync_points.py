@@ -4,8 +4,6 @@ A *sync point* is a change of a file or an unlock by a job whose output is not y
 holds such an operation until it is. See docs/dev/order.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

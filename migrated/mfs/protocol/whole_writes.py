@@ -5,8 +5,6 @@ Where others write to the end of the same file, their data could land between th
 part with NEEDS_HOME, and the job is recalled before it has written anything.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.mfs.protocol.fuse_init import PAGE_BYTES

@@ -9,8 +9,6 @@ Below /mfs there is no shim to keep that order. A write reaches the other node s
 As on NFS, the file's next write, fsync or close reports a failure.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from typing import Final

@@ -4,8 +4,6 @@ Each message is a path, or has a descriptor of the directory attached.  The serv
 in which the guest shim creates the O_TMPFILE files of a body again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

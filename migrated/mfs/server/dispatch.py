@@ -3,8 +3,6 @@
 A malformed request gets an error reply.
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable
@@ -326,7 +324,7 @@ class ServedConnection:
         except OSError as error:
             self._fail(header, error.errno or errno.EIO, error.path if isinstance(error, Program32Bit) else b"")
             return False
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             self.refused += 1
             self._fail(header, errno.EINVAL)
             return False

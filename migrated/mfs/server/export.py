@@ -5,8 +5,6 @@ The copy omits kernel file systems, and openMosix's own FUSE mounts, on which th
 undone, and the server must be single-threaded at the time.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from dataclasses import dataclass, field
@@ -110,7 +108,7 @@ def _enter_root_of(pid: int) -> None:
     root_fd = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         if os.stat(namespace_fd).st_ino != os.stat("/proc/self/ns/mnt").st_ino:
-            fs_syscalls.setns(namespace_fd, fs_syscalls.CLONE_NEWNS)
+            os.setns(namespace_fd, os.CLONE_NEWNS)
         os.fchdir(root_fd)
     finally:
         os.close(namespace_fd)
@@ -123,7 +121,7 @@ def _isolate_tree(root: str) -> None:
     They are slave mounts, so later mounts and unmounts at home propagate: the guest sees new file systems, and the
     server does not keep unmounted ones busy.
     """
-    fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
+    os.unshare(os.CLONE_NEWNS)
     tree_fd = fs_syscalls.clone_tree(root)
     try:
         fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_SLAVE)

@@ -5,8 +5,6 @@ file is therefore opened through home's mounts (see home_mounts). One that is op
 since a watcher would take the unlock for its close.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from typing import Final

@@ -4,8 +4,6 @@ A thread sends an empty notification whenever a request has lasted longer than t
 `stream_lock` while it uses the stream, so the two never write at once.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Final

@@ -6,8 +6,6 @@ the server's mounts would show a wrong path once the server has ended, and CRIU 
 The working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -8,8 +8,6 @@ Sets the thread's file system uid and gid, and its groups.  The kernel drops roo
 and restores them when it is reset.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -9,8 +9,6 @@ Opening a directory's node mounts it, if it is an automount point. So no node st
 The working directory must be /proc/self/fd, so that "17" is the path of descriptor 17.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """The shim's end of the socket on which a file server asks about the locks of deputies; see `locks`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

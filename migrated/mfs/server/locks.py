@@ -17,8 +17,6 @@ A lock owner is the kernel's id for a process or an open file. The home shim can
 hold locks (mfs/protocol/lock_shared_page.py).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

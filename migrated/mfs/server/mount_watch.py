@@ -6,8 +6,6 @@ A change of a mount's flags never does, and `mount --bind -o ro` sets them after
 If a change has not reached the server, its jobs are recalled, and a standing link is replaced.
 """
 
-from __future__ import annotations
-
 import select
 
 from migrated.linux.procfs import open_own_mountinfo, read_mounts

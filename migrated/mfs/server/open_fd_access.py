@@ -8,8 +8,6 @@ Files opened while away are open in the file server. That proves the right of ac
 process returns home. For example, the creator of a read-only file can keep writing to it, though a new open fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat
@@ -125,7 +123,7 @@ def open_served(
     """
     try:
         key = _key(link := f"/proc/{pid}/root{path}")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     uses = (served_files(server) if served is None else served).get(key, ())
     if not any(use.path == path and use.access == flags & os.O_ACCMODE for use in uses):

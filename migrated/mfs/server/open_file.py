@@ -1,13 +1,12 @@
 """The file server's state for one open regular file."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Callable
 
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.shared_descriptions import SharedOffset
+from omprotocol import linux_calls
 
 
 class ServedFile:
@@ -52,13 +51,13 @@ class ServedFile:
         return self.fd if on_host == self.appended_to else None
 
     def write(self, data: memoryview, offset: int, how: int) -> int:
-        """Write `data` at `offset` with the os.RWF_* flags `how`, and return the byte count. Raises OSError.
+        """Write `data` at `offset` with the RWF_* flags `how`, and return the byte count. Raises OSError.
 
         A sequential write to a shared log goes to the shared offset instead.
         """
         log = self.log if self.continues_log(offset) else None
         fd, at = (self.fd, offset) if log is None else (log.fd, -1)
-        if is_append := log is None and bool(how & os.RWF_APPEND):
+        if is_append := log is None and bool(how & linux_calls.RWF_APPEND):
             fd, at = (self.contested or self).fd, -1
         count = _write_at(fd, data, at, how) if self.divert is None else self.divert(fd, data, at, how)
         if log is not None:
@@ -76,10 +75,10 @@ class ServedFile:
 
 def _write_at(fd: int, data: memoryview, offset: int, how: int) -> int:
     """Like pwritev2(2), but O_APPEND does not override `offset`.  A description of the process may have that flag."""
-    if offset < 0 or how & os.RWF_APPEND or not (flags := fcntl.fcntl(fd, fcntl.F_GETFL)) & os.O_APPEND:
-        return os.pwritev(fd, [data], offset, how)
+    if offset < 0 or how & linux_calls.RWF_APPEND or not (flags := fcntl.fcntl(fd, fcntl.F_GETFL)) & os.O_APPEND:
+        return linux_calls.pwrite(fd, data, offset, how)
     fcntl.fcntl(fd, fcntl.F_SETFL, flags & ~os.O_APPEND)
     try:
-        return os.pwritev(fd, [data], offset, how)
+        return linux_calls.pwrite(fd, data, offset, how)
     finally:
         fcntl.fcntl(fd, fcntl.F_SETFL, flags)

@@ -1,7 +1,5 @@
 """FUSE operations on metadata: attributes, extended attributes and file system statistics."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

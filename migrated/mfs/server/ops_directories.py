@@ -3,8 +3,6 @@
 Offsets are those of home's file system, so a process that migrates in the middle of a listing can continue on any node.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import statistics

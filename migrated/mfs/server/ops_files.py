@@ -4,8 +4,6 @@ Appending is decided per write, not per descriptor: the kernel may write back a 
 was opened for appending, and that page must land where it belongs.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import io
@@ -64,6 +62,7 @@ from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, S
 from migrated.mfs.server.shared_descriptions import SharedOffset
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.undo.fence import job_of
+from omprotocol import linux_calls
 
 _DROPPED: Final = (
     os.O_CREAT | os.O_EXCL | os.O_NOCTTY | os.O_NOFOLLOW | os.O_DIRECT | os.O_APPEND | os.O_NONBLOCK | FMODE_EXEC
@@ -370,7 +369,7 @@ def write_answered(session: ServerSession, header: Header, body: memoryview) -> 
         if not args.write_flags & ANSWERED:
             return False
         data, file = _data_of(args, body), session.file(args.fh)
-    except (WireError, OSError):
+    except WireError, OSError:
         return False  # `write` will report the error
     session.write_behind_done += args.size
     try:
@@ -378,7 +377,7 @@ def write_answered(session: ServerSession, header: Header, body: memoryview) -> 
             session.impersonator.become(header.uid, header.gid)
         if args.write_flags & WRITE_KILL_SUIDGID:
             kill_suidgid(session, file.fd)
-        _write_all(file, data, args.offset, os.RWF_APPEND if args.flags & os.O_APPEND else 0)
+        _write_all(file, data, args.offset, linux_calls.RWF_APPEND if args.flags & os.O_APPEND else 0)
     except OSError as error:
         file.late_error = error.errno or errno.EIO
     except OverflowError:
@@ -412,11 +411,11 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
         is_divided = may_be_divided(args.offset, args.size, is_direct=file.is_direct)
         if is_divided and session.can_recall and _meets_other_writers(file, args.flags):
             raise OSError(NEEDS_HOME, "only at home is it one write")
-        how = os.RWF_APPEND if args.flags & os.O_APPEND else 0
+        how = linux_calls.RWF_APPEND if args.flags & os.O_APPEND else 0
         if args.flags & os.O_SYNC == os.O_SYNC:
-            how |= os.RWF_SYNC
+            how |= linux_calls.RWF_SYNC
         elif args.flags & os.O_DSYNC:
-            how |= os.RWF_DSYNC
+            how |= linux_calls.RWF_DSYNC
         written = file.write(data, args.offset, how)
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
@@ -512,7 +511,7 @@ def copy_file_range(session: ServerSession, header: Header, body: memoryview) ->
     size = min(args.length, COPY_MAX_BYTES)
     if target.log is not None:
         raise OSError(errno.EOPNOTSUPP, "the guest's kernel is to read and write instead")
-    return WRITE_OUT.pack(os.copy_file_range(source.fd, target.fd, size, args.off_in, args.off_out))
+    return WRITE_OUT.pack(linux_calls.copy_file_range(source.fd, target.fd, size, args.off_in, args.off_out))
 
 
 OPERATIONS: Final[dict[int, FuseOperation]] = {

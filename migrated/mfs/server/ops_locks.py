@@ -1,7 +1,5 @@
 """FUSE operations on file locks. Their replies are deferred (see `locks`)."""
 
-from __future__ import annotations
-
 import errno
 from typing import Final, NoReturn
 

@@ -1,7 +1,5 @@
 """Operations on names: lookup, forget, create, link, rename, remove."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -3,8 +3,6 @@
 The loop runs once per file while a process waits, so it avoids repeating any lookup or system call.
 """
 
-from __future__ import annotations
-
 import stat
 import time
 from typing import Final

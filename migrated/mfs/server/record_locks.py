@@ -4,8 +4,6 @@ Several owners can use one open file of the guest, and the kernel tells OFD lock
 gets its own description of each file. Nothing here waits for a lock.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 

@@ -4,8 +4,6 @@ One process serves one connection and handles its requests in order, so a slow d
 never gets more permissions than the server process has. Malformed input gets an error reply or ends the connection.
 """
 
-from __future__ import annotations
-
 import enum
 import fcntl
 import gc
@@ -301,7 +299,7 @@ def _receive_if_any(stream: Stream, room: memoryview) -> int | None:
     stream.settimeout(0)
     try:
         return stream.recv_into(room)
-    except (BlockingIOError, ssl.SSLWantReadError):
+    except BlockingIOError, ssl.SSLWantReadError:
         return None
     finally:
         stream.settimeout(None)

@@ -4,8 +4,6 @@ It also builds the replies that several operations share. The operations are in 
 body) and returns the reply's body or raises OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

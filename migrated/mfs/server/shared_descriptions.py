@@ -10,8 +10,6 @@ guest opens it by the name that /proc shows, "NAME (deleted)". A *tmpfile* (O_TM
 shared, since a copy could not be linked. For other deleted files, see resources/files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import itertools

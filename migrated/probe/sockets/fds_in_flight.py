@@ -7,8 +7,6 @@ different processes, so no other process of the tree may have a socket.
 For shims, not for the daemon: closing our copy of a file may wait for its server.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -3,8 +3,6 @@
 Restarting such a call would give a different result, such as EISCONN.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ The namespace is the one in which the netlink socket was opened.  Never sends an
 Source of the layouts: include/uapi/linux/inet_diag.h.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -3,8 +3,6 @@
 The kernel shows an empty packet only to the first reader that peeks this way (__skb_try_recv_from_queue).
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import select

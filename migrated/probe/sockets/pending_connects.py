@@ -1,7 +1,5 @@
 """Unix socket connections that are not accepted yet, which CRIU cannot dump."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable, Collection, Iterable

@@ -3,8 +3,6 @@
 Source of the layouts: struct msghdr, mmsghdr and cmsghdr of x86-64.
 """
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

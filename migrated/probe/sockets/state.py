@@ -3,8 +3,6 @@
 Reads only the socket's addresses and state, and closes the duplicate at once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

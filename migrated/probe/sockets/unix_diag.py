@@ -4,8 +4,6 @@ Sees one network namespace, by default the caller's.  Never sends anything to a 
 Source of the layouts: include/uapi/linux/unix_diag.h and sock_diag.h.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

@@ -1,7 +1,5 @@
 """The resource kind for anonymous inodes: eventfd, epoll, timerfd, signalfd, inotify and pidfd."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -4,8 +4,6 @@ Such an entry outlives the process's own descriptor (epoll(7)).  On a host it wo
 close(2) is not intercepted.  A terminal is exempt: the jail keeps its substitute open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 That mapping causes a recall.  A placed program does without it if its profile allows that.
 """
 
-from __future__ import annotations
-
 from migrated.resources.counters.placed_host import PlacedCounters
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job

@@ -4,8 +4,6 @@ If it cannot create its file, it keeps its counters in memory and says nothing. 
 all other files in that directory, to find stale ones.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re
@@ -35,7 +33,7 @@ class PlacedCounters(GuestSide):
 def _opened_path(call: InterceptedCall) -> str:
     try:
         return os.path.join(_link(call, "cwd"), os.fsdecode(read_path_argument(call.tid, call.words[1])))
-    except (OSError, OverflowError):  # a bad address, which the kernel reports
+    except OSError, OverflowError:  # a bad address, which the kernel reports
         return ""
 
 

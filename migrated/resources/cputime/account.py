@@ -4,8 +4,6 @@ The account holds what must be added to the local kernel's counters.  The proces
 used only as that process's CPU time.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import struct
@@ -40,7 +38,7 @@ def read_account(pid: int, own_pid: int) -> Account | None:
                 return None
             raw = os.pread(memory.fileno(), (threads + owed) * _ENTRY.size, address + _HEADER.size)
             entries = [(number, Times.within_range(values)) for number, *values in _ENTRY.iter_unpack(raw)]
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     account = Account(Times.within_range(times[:3]), Times.within_range(times[3:]), dict(entries[:threads]))
     for child, more in entries[threads:]:

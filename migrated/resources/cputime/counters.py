@@ -5,8 +5,6 @@ rounded up on departure and down on arrival, so that the process never sees them
 Sources: proc_pid_stat(5), clock_getcpuclockid(3), Documentation/scheduler/sched-stats.rst.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """CPU time in the guest shim: writes the accounts on arrival, and reports the usage on departure and exit."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Mapping, Sequence
 

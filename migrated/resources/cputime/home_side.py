@@ -5,8 +5,6 @@ which stops each for a moment.  Only single-threaded ancestors of the same user 
 seccomp filter and no tracer.  Init never is.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -7,8 +7,6 @@ inside one of these calls.  No file changes.  The patch is ordinary memory: it m
 the next execve(2).
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """The resource kind for CPU time."""
 
-from __future__ import annotations
-
 from migrated.resources.cputime import hooks
 from migrated.resources.cputime.guest_side import GuestCpuTime
 from migrated.resources.cputime.home_side import HomeCpuTime

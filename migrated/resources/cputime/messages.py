@@ -1,7 +1,5 @@
 """The sections that carry CPU time.  Pure."""
 
-from __future__ import annotations
-
 from migrated.resources.cputime.times import NO_TIME, CpuUsage, Times
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Prepare, Section
 

@@ -4,8 +4,6 @@ A credit stops each ancestor, which costs as much as the whole start of a job.  
 running, the time of an ended one is kept, and is credited with a later one.  The last job leaves nothing behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """CPU time of a placed process, which has used none before it starts."""
 
-from __future__ import annotations
-
 from migrated.resources.cputime.guest_side import GuestCpuTime
 from migrated.resources.cputime.times import Account
 from migrated.resources.interface.guest_side import Arrival, Guest

@@ -5,8 +5,6 @@ A kernel counts only the time used under it, and its counters cannot be set.  So
 process's own PID namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Annotated, Final
 

@@ -3,8 +3,6 @@
 The host's kernel learns a new name only through a lookup, and until then getcwd(2) returns the old one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

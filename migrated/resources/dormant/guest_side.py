@@ -3,8 +3,6 @@
 A seccomp filter cannot be changed, so the calls on a later file with the number of a closed one are intercepted too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

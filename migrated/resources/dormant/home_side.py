@@ -1,7 +1,5 @@
 """Replaces dormant descriptors by placeholders in a move, and gives them back in a restore in place."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterator, Mapping, Sequence

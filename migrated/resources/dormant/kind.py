@@ -4,8 +4,6 @@ They stay in the deputies, and neither CRIU nor the other kinds see them.  The b
 It is restored in place before any call that uses a placeholder.  Closing one is no use.
 """
 
-from __future__ import annotations
-
 from migrated.resources.dormant.guest_side import GuestDormant
 from migrated.resources.dormant.home_side import HomeDormant
 from migrated.resources.interface.resource import Resource

@@ -1,7 +1,5 @@
 """What the shims tell each other about dormant descriptors."""
 
-from __future__ import annotations
-
 from migrated.wire.messages import Message, Prepare, Section
 
 

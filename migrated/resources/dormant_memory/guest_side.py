@@ -5,8 +5,6 @@ so the jail's filter intercepts it before it begins.  A filter cannot be changed
 same address causes a recall too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Replaces dormant memory by placeholders in a move, and maps it again in a restore in place."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

@@ -3,9 +3,6 @@
 Source: CRIU's criu/include/image.h and criu/memfd.c.
 """
 
-from __future__ import annotations
-
-import fcntl
 import mmap
 import os
 from collections.abc import Container, Sequence
@@ -19,6 +16,7 @@ from migrated.linux.credentials import Credentials
 from migrated.probe.maps import read_flagged
 from migrated.ptrace.madvise import ADVICE
 from migrated.resources.interface.home_side import Images
+from omprotocol import linux_calls
 
 _MEMFDS: Final = "memfd.img"
 _STATUS: Final = 1 | 1 << 7 | 1 << 14  # VMA_AREA_REGULAR, VMA_FILE_SHARED, VMA_AREA_MEMFD
@@ -54,7 +52,7 @@ def _add_memfd(images: Images, number: int, user: Credentials, *, may_grow: bool
     """Returns the id of its open file."""
     inode_id = 1 + max((entry.inode_id for entry in decode(_MEMFDS, images[_MEMFDS])), default=0)
     file_id: int = 1 + max(entry.id for entry in decode(FILES, images[FILES]))
-    seals = fcntl.F_SEAL_SEAL | (0 if may_grow else fcntl.F_SEAL_GROW)
+    seals = linux_calls.F_SEAL_SEAL | (0 if may_grow else linux_calls.F_SEAL_GROW)
     name = f"{PLACEHOLDER_PREFIX}{number}".encode()
     images[_MEMFDS] += frame(
         MemfdInodeEntry(name=name, uid=user.uid, gid=user.gid, size=0, shmid=0, seals=seals, inode_id=inode_id)

@@ -3,8 +3,6 @@
 CRIU does not see that memory.  The body has placeholders at its addresses, and is restored in place before it uses one.
 """
 
-from __future__ import annotations
-
 from migrated.resources.dormant_memory.guest_side import GuestDormantMemory
 from migrated.resources.dormant_memory.home_side import HomeDormantMemory
 from migrated.resources.interface.resource import Resource

@@ -1,7 +1,5 @@
 """What the shims tell each other about dormant memory."""
 
-from __future__ import annotations
-
 from migrated.core.page_runs import Run
 from migrated.wire.messages import Prepare, Section
 

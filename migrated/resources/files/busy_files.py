@@ -5,8 +5,6 @@ event until the tree is at home or has ended, and so gets the answer that is rig
 groups, so all jobs of a placer share one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -25,6 +23,7 @@ from migrated.probe.fds import Descriptor
 from migrated.probe.file_users import descends_from
 from migrated.resources.interface.home import Home
 from migrated.wire.recall_messages import RecallWanted
+from omprotocol import linux_calls
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -83,7 +82,7 @@ class BusyFiles:
         """This process is about to exit: have `close` take effect only when it has, and so has closed its files."""
         if self._names and self._exiting < 0:
             with contextlib.suppress(ProcessLookupError):
-                self._exiting = os.pidfd_open(pid)
+                self._exiting = linux_calls.pidfd_open(pid)
                 asyncio.get_running_loop().add_reader(self._exiting, self._exited)
 
     def _exited(self) -> None:

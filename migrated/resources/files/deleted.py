@@ -10,8 +10,6 @@ handles.  The copy of a deleted library, or of a file that the user could not re
 and the process gets the original back when it returns (originals.py), or a memfd if it has the file open for writing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Container, Iterable, Mapping

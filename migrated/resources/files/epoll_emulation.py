@@ -5,8 +5,6 @@ answer: Go offers epoll each file that it opens.  A set with such a file could n
 Source: do_epoll_ctl in the kernel's fs/eventpoll.c.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

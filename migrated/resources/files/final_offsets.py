@@ -1,7 +1,5 @@
 """Reconciles file offsets that both the body and other processes at home may have changed."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 
@@ -9,6 +7,7 @@ from migrated.core.offset_uses import AT_HOME_FROM
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.tree import Survey
 from migrated.resources.files.shared_files import SharedFiles
+from omprotocol import linux_calls
 
 
 def merged_offset(agreed: int, home: int, body: int) -> int:
@@ -44,7 +43,7 @@ def copies_of(pid: int, numbers: list[int]) -> dict[int, int]:
     """Duplicate the descriptors `numbers` of `pid` into this process, skipping those that are gone."""
     copies: dict[int, int] = {}
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = linux_calls.pidfd_open(pid)
     except ProcessLookupError:
         return copies
     try:

@@ -4,8 +4,6 @@ Programs act on the type: `tail -F` gives up on a file that it considers remote.
 numbers are from linux/magic.h.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

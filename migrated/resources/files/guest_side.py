@@ -1,7 +1,5 @@
 """Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, fstatfs and epoll_ctl."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ with a changed root directory.  The tree's file server still holds it, which pro
 reopened from there through the deputies' own mounts, which CRIU must be able to find at the next dump.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Regular files in the home shim.  A move opens files by path, so their names are checked before it commits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Those are the ones that a deputy could not open by their paths (held_files.py), 
 the captured state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Hashable, Iterable

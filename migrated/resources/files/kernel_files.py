@@ -5,8 +5,6 @@ offers it under an *alias*, a numbered name in KERNEL_DIRECTORY.  Every read goe
 the kernel keeps the text that a partial read has begun.  At home the process gets that open file back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -3,8 +3,6 @@
 A process that opens a file while away, and then removes its own access to the directory, stays on that host.
 """
 
-from __future__ import annotations
-
 import os
 from functools import cached_property
 
@@ -47,7 +45,7 @@ class FilesCheck(Check):
     def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
         try:
             path = read_path(f"/proc/{facts.pid}/cwd")
-        except (FileNotFoundError, PermissionError):  # other checks report that
+        except FileNotFoundError, PermissionError:  # other checks report that
             return []
         if path.startswith(LONG_PATH):
             return [Why.PATH_TOO_LONG()]

@@ -1,7 +1,5 @@
 """Tells each placed job about home's mounts, once they may differ from those that its standing jail was told of."""
 
-from __future__ import annotations
-
 import functools
 import os
 from pathlib import Path

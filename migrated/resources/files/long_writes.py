@@ -1,7 +1,5 @@
 """Finds the writev(2) that FUSE would divide for its many buffers.  The file server could not tell from its parts."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -3,8 +3,6 @@
 A deleted file of which the tree has written a copy in its host's memory (deleted.py) comes home as a memfd too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -19,6 +17,7 @@ from migrated.linux.private_uid import swapped
 from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.messages import MemfdState
+from omprotocol import linux_calls
 
 PREFIX = "/memfd:"
 
@@ -60,7 +59,7 @@ def read_memfds(
                 plain = (os.path.basename(name) if is_written_copy(name) else name.removeprefix(PREFIX)).removesuffix(
                     DELETED
                 )
-                seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
+                seals, mode = fcntl.fcntl(memory, linux_calls.F_GET_SEALS), stat.S_IMODE(status.st_mode)
                 number = 0 if attachments is None else attachments.add(plain, memory)
                 owner = swapped(status.st_uid), status.st_gid
                 found.append(MemfdState(inode, plain, status.st_size, seals, parts, mode, *owner, number))
@@ -78,7 +77,7 @@ def create_memfd(own: MemfdState, attachments: Attachments) -> int:
             os.pwrite(memory, data, offset)
         os.fchown(memory, own.uid, own.gid)
         os.fchmod(memory, own.mode)  # before sealing: F_SEAL_EXEC would forbid it
-        fcntl.fcntl(memory, fcntl.F_ADD_SEALS, own.seals)
+        fcntl.fcntl(memory, linux_calls.F_ADD_SEALS, own.seals)
     except BaseException:
         os.close(memory)
         raise

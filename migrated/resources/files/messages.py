@@ -1,7 +1,5 @@
 """The sections of regular files.  Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.wire.messages import Captured, Prepare, Section

@@ -3,8 +3,6 @@
 The host's kernel writes such pages back lazily.  A late write-back would overwrite data written after the move.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable

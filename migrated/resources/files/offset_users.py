@@ -3,8 +3,6 @@
 An ancestor that only waits for a child cannot.  A shell does that after `job < input`, and so do `time` and `timeout`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterable

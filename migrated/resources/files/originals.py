@@ -4,8 +4,6 @@ Most are libraries that an upgrade has replaced.  The path of such a copy has th
 (migrated.images.ghost_files), so a process that is restored in place gets the original back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Container, Iterable, Sequence

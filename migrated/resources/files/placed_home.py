@@ -4,8 +4,6 @@ One that is read-only and has a name is opened by that name.  Any other is hande
 (`migrated.mfs.server.standing.inherited_files`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The regular files of a placed job on its host.  Home describes its file systems once for the whole jail."""
 
-from __future__ import annotations
-
 from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.messages import FilePlan, LaterMounts
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide

@@ -4,8 +4,6 @@ Every move reopens files by path, and must not get a different file of the same 
 made there, knows the paths as of its last lookup.  Only home's kernel knows the current ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable, Sequence

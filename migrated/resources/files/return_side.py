@@ -1,7 +1,5 @@
 """Regular files in a return in place: names and offsets as they are at home now, and files that have no name."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Collection, Sequence

@@ -3,8 +3,6 @@
 A file is opened anew if it is uncertain which description is whose, as when two placed jobs write to it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import defaultdict

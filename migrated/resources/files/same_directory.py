@@ -3,8 +3,6 @@
 The other's descriptor would not do: from there, ".." leads to that process's mounts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

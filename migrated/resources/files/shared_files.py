@@ -4,8 +4,6 @@ While away, the tree uses them through its file server (see migrated.mfs.server.
 the open files themselves.  In a restore in place they stay in the deputy or are injected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import defaultdict

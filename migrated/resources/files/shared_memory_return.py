@@ -1,7 +1,5 @@
 """Recreates the anonymous memory that the processes of a returning tree share.  Deputies have none."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

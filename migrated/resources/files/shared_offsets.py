@@ -7,8 +7,6 @@ The file server carries out the writes to a contested log (see migrated.mfs.serv
 hooks its offset.  Any other seek in it, and a write at a given position, cause a recall.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ The file server waits for that and makes the last close itself, since one by ano
 point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -13,8 +13,6 @@ emulated by the guest shim, which is slower but has the same result.
 A call that can block at home too, such as open(2) or flock(2), is repeated only if it would not have blocked.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import mmap

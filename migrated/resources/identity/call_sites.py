@@ -1,7 +1,5 @@
 """Chooses the system calls that are hooked in a process's C library, and tells whether their sites cover it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

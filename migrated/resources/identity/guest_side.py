@@ -1,7 +1,5 @@
 """The identity of files in the guest shim: hooks each process, and emulates the stat calls that bypass the hooks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The identity of files in the home shim: reports home's numbers, and switches the translation off on return."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 from contextlib import AbstractContextManager

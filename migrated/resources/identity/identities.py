@@ -3,8 +3,6 @@
 Home reports its numbers for the places that a jail does not get from MFS, and the guest shim pairs them with its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """The resource kind for the identity of files."""
 
-from __future__ import annotations
-
 from migrated.resources.identity.call_hooks import plan_for_own_library
 from migrated.resources.identity.guest_side import GuestIdentity
 from migrated.resources.identity.home_side import HomeIdentity

@@ -1,7 +1,5 @@
 """The sections that carry device and inode numbers.  Pure."""
 
-from __future__ import annotations
-
 from migrated.core.devices import FileIdentity
 from migrated.wire.messages import Prepare, Section
 

@@ -5,8 +5,6 @@ a second thread or a signal handler.  That call is intercepted, and the process 
 A program that would gain privileges at home, or not be loaded there, is sent there instead (privileged_programs.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

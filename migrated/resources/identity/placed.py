@@ -1,7 +1,5 @@
 """The identity of files for the jobs of a standing jail.  They get the same hooks and emulation as any guest."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
 
 from migrated.core.devices import DeviceRow, Identities

@@ -1,7 +1,5 @@
 """The identity of files in the placer.  Home's numbers are sent once for each standing jail."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 

@@ -7,8 +7,6 @@ The execve(2) itself cannot be held, since a child of vfork(2) or posix_spawn(3)
 is stopped instead when it has been loaded, before any of its own code has run.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

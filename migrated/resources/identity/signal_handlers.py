@@ -8,8 +8,6 @@ That includes a build of glibc whose code is not recognised, and a static progra
 Handlers for faults do not count, and those of Go have SA_RESTART.
 """
 
-from __future__ import annotations
-
 import signal
 import struct
 from collections.abc import Sequence
@@ -40,7 +38,7 @@ def take_sigaction(guest: Guest, listener: int, call: InterceptedCall) -> None:
     """Handle an rt_sigaction(2) that has not come through the hooks.  Raises ProcessGone."""
     try:
         is_harmless = call.integer(0) in _FAULTS or not _interrupts(_read(call.tid, call.words[1], _ACTION.size))
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         is_harmless = True  # the kernel reports the bad address
     if not is_harmless:
         guest.recall(listener, call, Cause.PRECAUTION, "install a signal handler without SA_RESTART")

@@ -4,8 +4,6 @@ These are the calls of a program's loader, and of programs that do without the C
 Sources: struct stat and struct statx of x86-64.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import errno
@@ -76,7 +74,7 @@ class StatEmulator(PendingSyscalls):
         error = None
         try:
             error = self._emulate(listener, call, _decode_request(call))
-        except (OSError, ValueError, OverflowError, Unresolved, ProcessGone):
+        except OSError, ValueError, OverflowError, Unresolved, ProcessGone:
             error = None  # the kernel knows which error to report
         finally:
             answer(listener, call, error)

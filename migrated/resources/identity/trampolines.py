@@ -4,8 +4,6 @@ Where it can, it replaces the instruction after the call, so that a thread block
 Backtraces and pthread_cancel(3) need the library's unwind tables there.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

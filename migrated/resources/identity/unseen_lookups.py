@@ -5,8 +5,6 @@ that needs the hooks.  They do not cover one whose code is not searched, nor one
 Source: elf(5).
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from typing import Final
@@ -45,5 +43,5 @@ def _section_names(path: str) -> bytes:
             table, entry_bytes, index = _FILE_HEADER.unpack(file.read(_FILE_HEADER.size))
             start, size = _SECTION.unpack(os.pread(file.fileno(), _SECTION.size, table + index * entry_bytes))
             return os.pread(file.fileno(), min(size, _NAMES_BYTES_MAX), start)
-        except (struct.error, OverflowError):  # a program needs no sections
+        except struct.error, OverflowError:  # a program needs no sections
             return b""

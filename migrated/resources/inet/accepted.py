@@ -4,8 +4,6 @@ A connection that the body has not accepted when it is frozen does not move with
 with all the data that the client has sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

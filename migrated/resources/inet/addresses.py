@@ -1,7 +1,5 @@
 """The network addresses of a migrated process, as home and host exchange them.  Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 

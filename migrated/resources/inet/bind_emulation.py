@@ -5,8 +5,6 @@ reserve it, so the process is also recalled if it asks for that port before it l
 bind(2) for UDP, returns only when home has opened the port, since the caller may tell a client next.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket
@@ -53,7 +51,7 @@ class BindEmulator(PendingSyscalls):
             if wanted is None:
                 return False
             sock = copy_socket(pid, call.integer(0))
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             return False  # the kernel will report the error
         kind, host, port, scope = wanted
         if (

@@ -4,8 +4,6 @@ Each is a socket at home with the same address: either inherited from the origin
 rights.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

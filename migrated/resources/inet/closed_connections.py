@@ -4,8 +4,6 @@ After a move, the body retransmits its FIN.  The proxy namespace has forgotten t
 it, so that reading the remaining data would end in an error.
 """
 
-from __future__ import annotations
-
 from migrated.core.ip_packets import FIN, RST, TCP, Address, Packet, fin_ack, parse
 from omprotocol.bounded_dict import BoundedDict
 

@@ -4,8 +4,6 @@ They only set timers and priorities, so a second's delay does no harm.  Reading 
 connection has got before its connect(2) or from its listener, and no call has to be intercepted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Collection, Iterable

@@ -3,8 +3,6 @@
 It also reports the body's bound ports to home, ahead of any later output of the body.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """TCP and UDP in the guest shim: connects the tunnel of guest_network.py to the steps of a move."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable

@@ -6,8 +6,6 @@ same address (bound_ports.py).  Sockets that were open at departure are inherite
 are opened with the rights of its user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """TCP and UDP in the home shim: connects the proxy of home_network.py to the steps of a move."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

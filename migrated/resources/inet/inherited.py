@@ -1,7 +1,5 @@
 """The sockets that a tree had open when it left home.  The deputies keep them, and the shim holds duplicates."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The resource kind for TCP and UDP sockets."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Sequence

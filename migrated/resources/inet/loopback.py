@@ -4,8 +4,6 @@ IPv6 sends and accepts packets for ::1 only on the loopback interface.  Outgoing
 there to the TUN device, and incoming ones are injected there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

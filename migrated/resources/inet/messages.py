@@ -1,7 +1,5 @@
 """The messages and sections of TCP and UDP.  Pure."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -5,8 +5,6 @@ its group address, and the namespace accepts it only if some socket there is a m
 every socket bound to the port (IP_MULTICAST_ALL).
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

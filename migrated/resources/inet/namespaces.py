@@ -5,8 +5,6 @@ TUN device, even those for its own addresses.  The proxy namespace is at home.  
 socket in it can act as any peer of the body.  The machine's own network is not changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -17,7 +15,6 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.linux import syscalls
 from migrated.linux.ipv6 import has_ipv6
 from migrated.linux.netlink import attributes, dump
 from migrated.linux.netns import inside, open_current
@@ -184,10 +181,10 @@ def closed_namespace() -> Iterator[None]:
 def _in_new_namespace() -> Iterator[None]:
     own = open_current()
     try:
-        syscalls.unshare(syscalls.CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         yield
     finally:
-        syscalls.set_namespace(own, syscalls.CLONE_NEWNET)
+        os.setns(own, os.CLONE_NEWNET)
         os.close(own)
 
 

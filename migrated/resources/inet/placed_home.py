@@ -1,7 +1,5 @@
 """Gives a returning placed job new TCP sockets for those that it has created on its host.  None has been used there."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

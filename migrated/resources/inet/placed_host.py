@@ -4,8 +4,6 @@ Only a program that is known to probe for IPv4 and IPv6 in that way may create T
 causes a recall.  This kind also reports on the job's other sockets, which a return needs.
 """
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The proxy namespace, whose sockets at home act as the body's TCP peers.  namespaces.py sets it up."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

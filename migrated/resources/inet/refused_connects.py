@@ -3,8 +3,6 @@
 The error is always assumed to be ECONNREFUSED, since reading it would clear it.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable

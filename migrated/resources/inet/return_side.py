@@ -4,8 +4,6 @@ A connection or a listener for which that would lose data or clients is replaced
 A connect that its peer has not answered yet is begun again, from the same port.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -5,8 +5,6 @@ Each method does what the ip(8) or tc(8) command in its docstring does.  Startin
 Sources: rtnetlink.h, if_link.h, if_addr.h, fib_rules.h, pkt_cls.h and tc_act/tc_mirred.h in include/uapi/linux/.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

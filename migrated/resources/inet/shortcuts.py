@@ -5,8 +5,6 @@ arrive only once the shim has run.  So a traffic control filter turns each segme
 A SYN still goes to the shim, which decides whose connection it opens.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import socket

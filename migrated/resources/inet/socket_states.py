@@ -1,7 +1,5 @@
 """Socket state that CRIU does not save, or not for all sockets.  Read at the dump, applied before the copy runs."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -4,8 +4,6 @@ It takes microseconds, whereas sock_diag(7) walks the tables of the whole machin
 Source of the format: net/ipv4/proc.c, net/ipv6/proc.c; `inuse` is counted for each namespace.
 """
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -4,8 +4,6 @@ It reads no more than it can soon write.  It never changes file status flags, si
 process's own, shared with other processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -109,7 +107,7 @@ class OneWaySplice:
             return
         try:
             data = self._receive()
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             self._changed(error)
@@ -129,7 +127,7 @@ class OneWaySplice:
             while self._waiting:
                 count = self._sink.send(self._waiting, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
                 self._waiting = self._waiting[count:]
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             self._watch_sink(True)
             return
         except OSError as error:

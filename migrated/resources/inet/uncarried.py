@@ -6,8 +6,6 @@ This runs only once the process is frozen, because a duplicate of a running proc
 after a close(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import socket

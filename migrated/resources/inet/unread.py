@@ -4,8 +4,6 @@ That is datagrams, connections not yet accepted, and data left in closed connect
 body's descriptors, and never changes their flags.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Opens real sockets at home with the rights of the process's user."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Checks the inotify instances of an arriving guest."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

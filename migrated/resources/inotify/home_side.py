@@ -1,7 +1,5 @@
 """Refuses a tree whose inotify instance another process could give a watch."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterable

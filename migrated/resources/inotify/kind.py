@@ -3,8 +3,6 @@
 An inotify instance without watches moves.  The process is recalled before it adds one, or creates an instance.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

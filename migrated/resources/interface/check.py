@@ -1,7 +1,5 @@
 """A resource kind's part in the survey."""
 
-from __future__ import annotations
-
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey

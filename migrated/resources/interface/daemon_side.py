@@ -1,7 +1,5 @@
 """What a resource kind does in the daemon, for processes that are home again and so have no shim."""
 
-from __future__ import annotations
-
 from migrated.wire.requests import MoveReport
 
 

@@ -1,7 +1,5 @@
 """The errors by which a resource kind refuses a move."""
 
-from __future__ import annotations
-
 import abc
 
 from migrated.core.refusals import listed

@@ -1,7 +1,5 @@
 """What the kinds of resource give to the file server of a session."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

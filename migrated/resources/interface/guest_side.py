@@ -1,7 +1,5 @@
 """A resource kind's part in the guest shim, and what it may use of that shim."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """What a resource kind may use of the home shim."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A resource kind's part in the home shim."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """A resource kind's part in the placer, for one placed job."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """The record by which a resource kind is registered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A resource kind's part in a restore in place."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field

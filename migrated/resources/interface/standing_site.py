@@ -1,7 +1,5 @@
 """How a resource kind serves the placed jobs of a standing jail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 

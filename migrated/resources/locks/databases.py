@@ -5,8 +5,6 @@ the job would rarely find the database free, and would then keep the others out 
 finds it locked, see migrated.mfs.server.locks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Final

@@ -3,8 +3,6 @@
 migrated.mfs.server.locks describes the protocol.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 The host's kernel does not know that, and the file server does not know the descriptors.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -6,8 +6,6 @@ file.  A precaution precedes such an flock(2).
 Before most record locks (see `unnamed_locks`), home is asked to prepare the deputy (see `lock_descriptors`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import stat

@@ -1,7 +1,5 @@
 """Hands file locks over between the deputies and the file servers."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -8,8 +8,6 @@ flock(2) while away cannot move on to another host while it holds the lock, if t
 file open twice.
 """
 
-from __future__ import annotations
-
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.locks.guest_side import GuestLocks

@@ -5,8 +5,6 @@ the body, so moves treat the lock like one that the process took before it left.
 releases a process's record locks on it, so a restore in place must be able to keep all that the deputy has.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

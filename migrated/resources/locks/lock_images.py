@@ -4,8 +4,6 @@ The kernel of a host does not know the locks that the home node holds for a gues
 are added here, and the restore takes them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from migrated.core.file_locks import FLOCK, OPEN_FILE, POSIX, TO_THE_END, FileLock

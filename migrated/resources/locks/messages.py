@@ -1,7 +1,5 @@
 """What the shims tell each other about locks."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.wire.messages import Captured, Prepare, Section

@@ -3,8 +3,6 @@
 In a return, the job takes the other locks over from the file server that all jobs share.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -9,8 +9,6 @@ Any other lock causes a recall: one on a directory would stay on the host, one o
 open file description, and a job that waits for an flock(2) might as well wait at home.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -60,7 +58,7 @@ class PlacedLocks(GuestSide):
                 if not self._serves_record_lock(call, file):
                     return False
                 needs_deputy = involves_pid(call)
-        except (OSError, OverflowError):  # a bad argument, which home's kernel reports
+        except OSError, OverflowError:  # a bad argument, which home's kernel reports
             return False
         *_, in_jail, in_job = map(int, read_status(call.tid)["NStgid"].split())
         self._lockers[in_jail] = in_job

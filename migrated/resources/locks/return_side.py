@@ -4,8 +4,6 @@ A lock that a deputy holds through an open file description goes with that descr
 under another number, only in a child, or only in flight.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Sequence
 

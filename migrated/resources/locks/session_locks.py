@@ -11,8 +11,6 @@ migrated.mfs.server.locks describes the protocol.  What a request may do depends
 `take_from` and `bring` hand over the locks that the body took on its previous host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import errno

@@ -5,8 +5,6 @@ has no PID, and a jail cannot show that of a process outside it.  So the deputy 
 slower, and any other test needs home.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

@@ -5,8 +5,6 @@ locks.  Tools such as jps do read them, so the owner is recalled.  But old value
 host.  Source: cleanup_sharedmem_files and mmap_attach_shared in HotSpot's os/posix/perfMemory_posix.cpp.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

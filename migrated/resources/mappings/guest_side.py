@@ -1,7 +1,5 @@
 """Keeps a guest from mapping the cache of sssd, which would cause a recall.  The client then uses sssd's socket."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

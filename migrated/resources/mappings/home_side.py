@@ -8,8 +8,6 @@ server.  The watch ends when the file server has closed the file.  While the hos
 until it can, or until the tree is given up.  If the daemon is down, the shim makes the move without it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

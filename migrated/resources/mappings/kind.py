@@ -3,8 +3,6 @@
 So a tree has such a mapping on a host only while no other process uses the file, or while all only read it.
 """
 
-from __future__ import annotations
-
 from migrated.core.reasons.staying import Why
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature

@@ -6,8 +6,6 @@ read-only mapping.  A fatal signal ends an opener's wait.  A placed job's deputy
 the placer of this tree with its file servers, which work for all its jobs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

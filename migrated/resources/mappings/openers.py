@@ -1,7 +1,5 @@
 """Finds out about a thread that is in the middle of opening a file.  Only reads /proc."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

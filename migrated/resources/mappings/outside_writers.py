@@ -5,8 +5,6 @@ searches once a second, or less often if that would take more than 0.5 % of a pr
 uses no such file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -4,8 +4,6 @@ A mapping for writing causes a recall: the jobs of a jail share a file server, s
 For the same reason, an open for writing by any of the placer's jobs recalls all that have mapped the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -56,7 +54,7 @@ class PlacerMappings(PlacerSide, HomeMappings):
         try:
             async with self.found_file(wanted.name, wanted.inode) as link:
                 return await self._may_map(server, (stat_cached(link).st_dev, wanted.inode), link, wanted)
-        except (OSError, ValueError):  # it has been removed or renamed
+        except OSError, ValueError:  # it has been removed or renamed
             return False
 
 

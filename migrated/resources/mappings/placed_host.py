@@ -4,8 +4,6 @@ A program that can do without the mapping of its output is told that the file sy
 requests.  A mapping is allowed if no other process can use the file while it changes, so that no page need be shared.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 

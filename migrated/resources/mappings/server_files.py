@@ -1,7 +1,5 @@
 """Finds the file that a body is about to map among the open files of its file server.  Only reads /proc."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

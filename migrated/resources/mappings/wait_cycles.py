@@ -11,8 +11,6 @@ as *returning*, and its open is *let through*.  The job then stays stopped until
 or that it uses and another writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterator, Mapping

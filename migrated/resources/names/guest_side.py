@@ -1,7 +1,5 @@
 """Reports changes of a body's name, command line and program to home."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Collection, Iterable

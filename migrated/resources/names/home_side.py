@@ -1,7 +1,5 @@
 """Shows a body's name, command line and program in its deputy."""
 
-from __future__ import annotations
-
 import logging
 
 from migrated.core.errors import ProcessGone

@@ -1,7 +1,5 @@
 """Keeps a deputy's name and command line equal to its body's, after an exec or a rename."""
 
-from __future__ import annotations
-
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.names.guest_side import GuestNames

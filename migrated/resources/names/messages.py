@@ -1,7 +1,5 @@
 """The messages that carry a body's name, command line and program."""
 
-from __future__ import annotations
-
 from migrated.deputy.cmdline import Names
 from migrated.inplace.shown_program import RunningProgram
 from migrated.wire.messages import Message

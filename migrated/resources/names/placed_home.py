@@ -1,7 +1,5 @@
 """The names of a placed job.  A held process shows those of its first program; the usual deputy follows the body."""
 
-from __future__ import annotations
-
 import contextlib
 
 from migrated.core.errors import ProcessGone

@@ -1,7 +1,5 @@
 """The names of a placed process.  A held process cannot show a new name, so a rename waits for the usual deputy."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What a placed job has taken out of its pipes since its exec, so that a new start of its program finds it again."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

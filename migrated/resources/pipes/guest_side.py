@@ -1,7 +1,5 @@
 """Pipes in the guest shim.  The body inherits its end of a relayed pipe through CRIU."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import AsyncIterator, Collection

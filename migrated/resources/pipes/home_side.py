@@ -1,7 +1,5 @@
 """Pipes in the home shim.  One with an end outside the tree is relayed; the others go along in the images."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ The deputy still has the original pipe.  If the body's copy is empty, the origin
 contents.  Other pipes are created anew by `RecreatedPipes`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@ It gets one token from home whenever a process waits for one.  Tokens that lie i
 client, since any other client may take a token at any time (GNU make manual, 13.1).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

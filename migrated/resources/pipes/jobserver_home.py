@@ -3,8 +3,6 @@
 Tokens that are still out when the job ends on its host are put back too, since one may have been on its way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ No FIFO moves, since any process may open it at any time.  A tree with one stays
 recalled before it opens one (mfs/client/fifo_opens.py).  The jobserver of a placed job is the exception.
 """
 
-from __future__ import annotations
-
 import os
 
 from migrated.core.reasons.staying import Why

@@ -1,7 +1,5 @@
 """The messages and sections of pipes, and of a jobserver."""
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.relay.packet_pipes import PacketPipe

@@ -4,8 +4,6 @@ The search for other readers is slow, so it is skipped for the input pipes of a 
 which make gives to all jobs but one, and a jobserver, which always has other readers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

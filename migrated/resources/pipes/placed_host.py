@@ -1,7 +1,5 @@
 """Pipes of a placed process.  Inherited ones are relayed as for any guest."""
 
-from __future__ import annotations
-
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.standing_site import JobSides, StandingSite
 from migrated.resources.pipes.guest_side import GuestPipes

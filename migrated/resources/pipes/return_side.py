@@ -1,7 +1,5 @@
 """Pipes in a restore in place: reuses the deputy's or creates new ones, and requeues unread input."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Sequence
 

@@ -7,8 +7,6 @@ seconds, or for a minute if the data predates the move or a reader left it.  A p
 packet mode or has a non-blocking read end, except for a jobserver.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -5,8 +5,6 @@ that starts with that data, and the shim copies the old pipe into it until eithe
 processes read the old pipe too, the shim copies only what the process waits for, and puts back what it leaves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 

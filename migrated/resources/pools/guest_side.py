@@ -1,7 +1,5 @@
 """Semaphores in the guest shim: forwards the requests of forward.c, behind the body's output and its reads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Semaphores in the home shim: hooks the processes, carries out their calls, and maps the real ones back on return."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

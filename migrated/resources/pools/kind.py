@@ -4,8 +4,6 @@ If a full pipe holds up a sem_post(3) for two seconds, the process is brought ho
 may be another thread's.  Unnamed semaphores in shared memory are ordinary shared memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from migrated.core.errors import ProcessGone

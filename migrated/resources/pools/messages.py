@@ -4,8 +4,6 @@ Answers are urgent: a move waits for the calls in progress, and so for them.  Wa
 recovery point until it gets a lock or data.
 """
 
-from __future__ import annotations
-
 import enum
 import errno
 from typing import Annotated, Final

@@ -1,7 +1,5 @@
 """Semaphores in the placer.  A worker has the pipes of its queues at its exec, and opens their semaphores later."""
 
-from __future__ import annotations
-
 import logging
 import os
 from functools import partial

@@ -4,8 +4,6 @@ sem_open(3) ends in an mmap(2) of the semaphore's file.  Home opens that file, a
 either fails, the call causes a recall, as any mapping of a file for writing does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import mmap

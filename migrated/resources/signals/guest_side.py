@@ -5,8 +5,6 @@ tree.  For any other target the deputy sends the signal, and the call returns it
 or for all processes, takes both paths.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Iterator

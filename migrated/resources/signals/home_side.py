@@ -4,8 +4,6 @@ The signal thus has the right sender, and the kernel checks it against the deput
 do no more than the process could have done at home.  A body that has dropped privileges while away may do less.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

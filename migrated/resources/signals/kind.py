@@ -1,7 +1,5 @@
 """The resource kind for signals that a guest sends."""
 
-from __future__ import annotations
-
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.signals.guest_side import GuestSignals

@@ -1,7 +1,5 @@
 """The messages for signals that a guest sends to processes at home.  Pure."""
 
-from __future__ import annotations
-
 from migrated.wire.messages import Delivery, Message
 
 

@@ -1,7 +1,5 @@
 """Signals that a placed job sends to processes at home.  They wait for the usual deputy, which sends them."""
 
-from __future__ import annotations
-
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.signals.home_side import HomeSignals

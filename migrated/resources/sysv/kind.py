@@ -5,8 +5,6 @@ the last one is.  Any other may leave, and is recalled before its next call.  It
 Source of the columns: proc_sysvipc(5).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

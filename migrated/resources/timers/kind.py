@@ -4,8 +4,6 @@ Before Linux 6.15 a new timer gets the next number of its process's counter.  Th
 and can be advanced.  That of an original is unknown, and may be ahead of its body's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

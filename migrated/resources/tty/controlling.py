@@ -1,7 +1,5 @@
 """Making a restored session leader take its controlling terminal, which CRIU cannot do."""
 
-from __future__ import annotations
-
 import os
 import termios
 

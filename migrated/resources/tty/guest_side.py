@@ -3,8 +3,6 @@
 The relay terminal is made by the jail if it can have the same number as at home, and by the shim otherwise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

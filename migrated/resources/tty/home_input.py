@@ -5,8 +5,6 @@ read after a moment, unless that may be meant for another process, or the job is
 that is unread when the job ends or leaves the foreground is put back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import termios
 from collections.abc import Callable, Collection

@@ -3,8 +3,6 @@
 It is read only while the tree is in the foreground; otherwise what is typed is the shell's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

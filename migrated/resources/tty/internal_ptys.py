@@ -7,8 +7,6 @@ Ends are matched by descriptor number and name: a descriptor must be the same en
 They keep their numbers, up to 512.  A tree that has started a session on one while away can only come home.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable, Iterator, Mapping

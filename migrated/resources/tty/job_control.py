@@ -1,7 +1,5 @@
 """Job control of a tree that is away: home's terminal decides which process group is in the foreground."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from signal import SIGTTIN, SIGTTOU, SIGWINCH

@@ -1,7 +1,5 @@
 """The resource kind for terminals."""
 
-from __future__ import annotations
-
 from migrated.core.reasons.staying import Why
 from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import Descriptor, kernel_device

@@ -1,7 +1,5 @@
 """The messages and sections of terminals.  Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ A tmux or screen client passes its terminal to the server, which reads it from a
 input would be relayed to it and lost.  The search scans all processes, which takes a few milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterator

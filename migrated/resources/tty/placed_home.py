@@ -1,7 +1,5 @@
 """The terminal of a placed job.  Each job has its own on the host, which is relayed as for any guest."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.jail.devpts import INDEX_LIMIT

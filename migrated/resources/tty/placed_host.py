@@ -1,7 +1,5 @@
 """The terminal of a placed process.  It is made before the process, in a devpts of its own."""
 
-from __future__ import annotations
-
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.relay.termios import packet_mode
 from migrated.resources.interface.guest_side import Arrival, Guest

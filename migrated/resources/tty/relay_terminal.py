@@ -1,7 +1,5 @@
 """The pseudo terminal that replaces home's on the host: its modes, and the two ends of its relay."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

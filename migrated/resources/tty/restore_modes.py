@@ -6,8 +6,6 @@ such change, so these terminals are polled for as long as they exist.  This runs
 microseconds and keeps nothing open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

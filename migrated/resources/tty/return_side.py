@@ -4,8 +4,6 @@ A session leader that has opened a terminal while away has made that its control
 same before it forks other deputies, which inherit the terminal.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Sequence
 from functools import partial

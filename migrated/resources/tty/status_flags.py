@@ -4,8 +4,6 @@ CRIU makes them all copies of one open file description.  But libuv, for one, re
 descriptor non-blocking.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Mapping

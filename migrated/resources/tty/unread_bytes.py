@@ -4,8 +4,6 @@ The line discipline has already translated, edited and echoed them, so both happ
 exception is input for which its buffer has had no room yet.  Source: the kernel's drivers/tty/n_tty.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Which unix sockets of a tree are relayed, which move with it, and which keep it at home."""
 
-from __future__ import annotations
-
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere

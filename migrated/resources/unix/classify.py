@@ -1,7 +1,5 @@
 """Classifies a tree's unix sockets as internal or external."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

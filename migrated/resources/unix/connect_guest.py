@@ -4,8 +4,6 @@ So the call fails exactly if it fails at home.  Whenever home cannot connect as 
 process is recalled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -104,7 +102,7 @@ class GuestConnects(PendingSyscalls):
                 request.inode = os.fstat(file).st_ino
             if not path.startswith("/"):
                 request.name = os.path.join(os.readlink(b"/proc/%d/cwd" % call.tid), request.name)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             if self._names is not None or path.startswith(name_services.DIRECTORIES) or _is_name_service(request):
                 return None
         except OSError:

@@ -4,8 +4,6 @@ The caller's deputy makes it, so that the server finds the caller's PID and righ
 not ask who its client is.  The shim connects to it itself, which works for a process without a deputy too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """What CRIU and the relays do not restore of a unix socket: O_APPEND, the name of a connection, and who its peer is."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

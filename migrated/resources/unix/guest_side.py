@@ -1,7 +1,5 @@
 """Unix sockets in the guest shim: the host's ends of relayed sockets, and the body's calls on them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

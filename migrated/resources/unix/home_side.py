@@ -1,7 +1,5 @@
 """Unix sockets in the home shim: those that the tree left behind, and those that it connects while away."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Home's ends of the relays of unix sockets: connections and listeners."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

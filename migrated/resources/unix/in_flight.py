@@ -5,8 +5,6 @@ descriptor.  What is only in flight is recreated or reopened like the tree's oth
 work, the tree comes home before it sends the descriptor (`can_return_in_flight`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

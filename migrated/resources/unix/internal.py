@@ -4,8 +4,6 @@ Reading their state changes nothing, because the tree may have to stay on its ho
 is left out, and the tree then stays on its host.  Sources: unix(7), unix_stream_read_generic, unix_release_sock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -18,7 +16,6 @@ from typing import TYPE_CHECKING
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import hurried, run_in_deputy
-from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside, open_current
 from migrated.linux.procfs import innermost_id
@@ -200,7 +197,7 @@ def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials, maker: Deput
         if any(name.startswith(b"\0") for name in names):
             held.callback(os.close, own := open_current())
             held.enter_context(inside(own))  # returns to this namespace
-            syscalls.unshare(syscalls.CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
         elif maker is not None:
             with contextlib.suppress(OSError, MosixError), hurried(maker.pid):  # it has ended, or has no room
                 return run_in_deputy(maker.pid, maker, partial(_pair_of_deputy, kind, maker.stack))

@@ -1,7 +1,5 @@
 """The resource kind for unix sockets."""
 
-from __future__ import annotations
-
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
 from migrated.resources.unix.check import UnixCheck

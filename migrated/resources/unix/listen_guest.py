@@ -4,8 +4,6 @@ Home relays no data of a connection until the body has accepted it, so a pending
 another host after a move.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -101,7 +99,7 @@ class GuestListeners:
                 self._waiting[incoming.relay] = incoming, self._connected(incoming)
             except BlockingIOError:  # the backlog is full
                 await asyncio.sleep(_LONGEST_PAUSE_S)
-            except (OSError, KeyError):  # the listener is closed
+            except OSError, KeyError:  # the listener is closed
                 self._post(Closed(relay=incoming.relay))
                 return
         while incoming.relay in self._waiting:

@@ -1,7 +1,5 @@
 """Home's end of a listening unix socket: accepts connections, which are then announced to the host."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The messages and sections of unix sockets."""
 
-from __future__ import annotations
-
 import msgspec
 
 from migrated.linux.socket_options import Option

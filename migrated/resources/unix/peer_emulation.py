@@ -1,7 +1,5 @@
 """Emulates getsockopt(SO_PEERCRED).  On a host, the kernel would name the shim or CRIU as the peer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

@@ -1,7 +1,5 @@
 """The sockets that a placed job inherits.  Only a connected unix socket is relayed; any other keeps it home."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ Passing a descriptor causes a recall, and so does connecting to any socket but t
 programs try when they look up a user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Unix sockets in a restore in place: relayed ones get the body's options, internal ones are new."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

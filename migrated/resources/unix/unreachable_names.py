@@ -1,14 +1,10 @@
 """Binds unix sockets to paths at which they cannot be reached, so that getsockname(2) reports the wanted name."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-
-from migrated.linux import syscalls
 
 _ROOT = "root"
 _PATH_BYTES = 107
@@ -45,7 +41,7 @@ class UnreachableNames:
         shutil.rmtree(self._directory, ignore_errors=True)
 
     def _begin(self) -> None:
-        syscalls.unshare(syscalls.CLONE_FS)
+        os.unshare(os.CLONE_FS)
         self._directory.mkdir(mode=0o700, exist_ok=True)
 
     def _bind(self, sock: socket.socket, name: bytes) -> None:

@@ -4,8 +4,6 @@ No system call can put either back.  So the process gets a new connection, which
 that ends, as a Feed does for a pipe.  SO_PEERCRED then gives the peer's user and the shim's PID.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

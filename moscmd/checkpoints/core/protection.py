@@ -3,8 +3,6 @@
 A *problem* is a sentence that says why the job is not protected.  Times are seconds on one monotonic clock.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

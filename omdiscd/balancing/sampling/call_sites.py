@@ -1,7 +1,5 @@
 """Samples where a thread enters the kernel, with perf_event_open(2).  The thread is neither stopped nor changed."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -1,7 +1,5 @@
 """Finds the pipes, unix sockets and shared memory by which busy processes may be linked.  Read-only."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

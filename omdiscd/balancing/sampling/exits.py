@@ -1,12 +1,12 @@
 """Reports the exit of watched processes as it happens, through pidfds. Costs nothing while none exits."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools
 import os
 from collections.abc import Callable, Iterable
+
+from omprotocol import linux_calls
 
 MAX_WATCHED = 256
 _GONE = (errno.ESRCH, errno.EINVAL, errno.ENOENT)  # the last two while a process is being reaped
@@ -27,7 +27,7 @@ class Exits:
         loop = asyncio.get_running_loop()
         for pid in wanted - self._pidfds.keys():
             try:
-                self._pidfds[pid] = os.pidfd_open(pid)
+                self._pidfds[pid] = linux_calls.pidfd_open(pid)
             except OSError as error:
                 if error.errno not in _GONE:
                     raise

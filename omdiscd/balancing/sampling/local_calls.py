@@ -5,8 +5,6 @@ and the number of each call is read from the instructions before it, or from the
 not recognised counts as a call home, and so do all calls on a node that does not allow perf_event_open(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -4,8 +4,6 @@ The queue is taken to be the fullest pipe that a worker can only read.  `multipr
 call into it at once, as far as they fit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ pool's main process, which is its parent or the parent of its fork server, write
 counts is the estimate, so that the worker's own use of files does not count as tasks.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Container, Mapping

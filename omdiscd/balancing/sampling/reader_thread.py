@@ -4,12 +4,10 @@ A tick waits for its readings only briefly.  That is enough on most nodes.  Othe
 later tick finds the results.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from migrated.probe.shared_readings import SharedReadings
 
@@ -17,7 +15,6 @@ WAIT_CPU_S: Final = 0.03
 """How long one tick waits for all its readings.  It is CPU time, so that a busy node decides as an idle one does."""
 WAIT_S: Final = 1.0
 """The same by the clock, for a reading that blocks."""
-_Result = TypeVar("_Result")
 
 
 class ReaderThread:
@@ -34,7 +31,7 @@ class ReaderThread:
         """Whether the readings of an earlier tick are still going on."""
         return now != self._now and self._last is not None and not self._last.done()
 
-    def start(self, now: float, read: Callable[[], _Result]) -> Future[_Result]:
+    def start[Result](self, now: float, read: Callable[[], Result]) -> Future[Result]:
         """Start a reading, and wait for it while the tick has time left."""
         if now != self._now:
             wait_s = 0.0 if self.is_behind(now) else WAIT_S

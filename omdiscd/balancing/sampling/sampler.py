@@ -6,8 +6,6 @@ CPU time covers all threads; run delay comes from schedstat. Read-only, and neve
 proc_pid_stat(5), Documentation/scheduler/sched-stats.rst.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Container, Mapping
@@ -136,7 +134,7 @@ class Sampler:
             delay_s = _run_delay_s(pid, threads) if changed else (before.run_delay_s if before else 0.0)
             # Reread the uid: cron, su and sshd start jobs as root, and drop privileges within one clock tick.
             uid = os.stat(f"/proc/{pid}").st_uid
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             self._seen.pop(pid, None)
             return
         elapsed_s = now - before.looked_at if before is not None else 1.0
@@ -188,7 +186,7 @@ def cpu_used_s(pid: int, with_children: bool = False) -> float:
     try:
         fields = ProcStat.read(pid)
         return (fields.cpu_ticks + with_children * fields.childrens_ticks) / _TICKS
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0
 
 
@@ -197,7 +195,7 @@ def resident_bytes(pid: int) -> float:
     try:
         with open(f"/proc/{pid}/statm", encoding="ascii") as file:
             return float(int(file.read().split()[1]) * _PAGE_BYTES)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0
 
 
@@ -229,5 +227,5 @@ def _run_delay_s(pid: int, threads: int) -> float:
 def _delay_of(task: int | str) -> float:
     try:
         return read_schedstat(task)[1] * _NANOSECOND
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0

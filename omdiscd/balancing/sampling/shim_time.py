@@ -1,7 +1,5 @@
 """The CPU time of home shims: what it has cost this node to send a process away, and to serve it since."""
 
-from __future__ import annotations
-
 from omdiscd.admin.interfaces import ProcessAway
 from omdiscd.balancing.sampling.sampler import cpu_used_s
 from omdiscd.migration.service import Migration
@@ -25,7 +23,7 @@ class ShimTime:
         if (shim := self._shims.get((entry.pid, entry.nmigs))) is None:
             try:
                 shim = int((await self._migration.service.status(entry.pid))["shim_pid"])
-            except (MosixError, OSError, KeyError):  # the process has ended or is moving
+            except MosixError, OSError, KeyError:  # the process has ended or is moving
                 return None
             stays = {(one.pid, one.nmigs) for one in self._migration.away()}
             self._shims = {stay: known for stay, known in self._shims.items() if stay in stays}

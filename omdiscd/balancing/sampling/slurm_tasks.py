@@ -4,8 +4,6 @@ A user can set these variables at will.  They only narrow the choice of hosts fo
 memory free that those could as well use.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -8,8 +8,6 @@ I/O in the first three CPU seconds is forgotten quickly, because it is mostly th
 inherits the estimate from earlier runs of its program.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 No test here names an address outside the virtual cluster.  Check that before you add one.
 """
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass, field
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """Installs a suite, runs it at home and in each way, and keeps its outputs and logs."""
 
-from __future__ import annotations
-
 import queue
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Moves the parts of a suite, and counts how much of them ran away from home."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import time

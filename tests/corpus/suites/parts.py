@@ -4,8 +4,6 @@ Most tests take far less time than a move.  So a part waits for its *turn* befor
 files of hooks/, between its tests: it prints "# turn", and reads a byte from descriptor 9.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Compares the results of a suite's tests with those at home, and words the report."""
 
-from __future__ import annotations
-
 from collections import Counter
 from fnmatch import fnmatchcase
 

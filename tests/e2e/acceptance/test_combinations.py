@@ -1,7 +1,5 @@
 """A few rounds of the seeded test of combinations; see tests/soak/combinations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

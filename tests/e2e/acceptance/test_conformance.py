@@ -1,7 +1,5 @@
 """Some rows of the conformance suite; `make conformance` runs them all."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

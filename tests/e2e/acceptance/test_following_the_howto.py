@@ -1,7 +1,5 @@
 """Runs every command of howto_transcript.md on a node, and compares its output with the transcript."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

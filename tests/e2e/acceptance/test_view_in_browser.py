@@ -3,8 +3,6 @@
 `make browser` covers the rest of the view and takes the screenshots.
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

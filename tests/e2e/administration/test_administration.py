@@ -1,7 +1,5 @@
 """The administrator's commands and the hpc tree against real nodes and real moves."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

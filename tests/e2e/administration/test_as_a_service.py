@@ -1,7 +1,5 @@
 """The daemon in the cgroup of its systemd service: migrated processes and guests are outside that cgroup."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Machines that lose their seed, get another address, or are shut out."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 

@@ -1,7 +1,5 @@
 """The doctor names the true cause of a fault, says when a node takes no part, and leaves no trace in the counters."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Iterator

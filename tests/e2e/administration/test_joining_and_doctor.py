@@ -1,7 +1,5 @@
 """First steps of an administrator: joining nodes that have different keys, and diagnosing faults with the doctor."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A lent workstation takes a guest, sends it home when its owner works, and takes it again; the report counts it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack

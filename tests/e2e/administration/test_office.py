@@ -1,7 +1,5 @@
 """The everyday commands of an office: listing, lending, leaving, and joins that go wrong."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

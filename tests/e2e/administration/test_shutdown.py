@@ -1,7 +1,5 @@
 """`omdiscd --evacuate`, which openmosix.service runs when the machine goes down."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

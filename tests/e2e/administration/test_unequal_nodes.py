@@ -1,7 +1,5 @@
 """Nodes that differ in processor, CRIU version or accounts: a process moves, or is refused with a reason."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator

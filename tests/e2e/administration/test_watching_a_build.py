@@ -1,7 +1,5 @@
 """What users see of a build: the process lists and the timeline, with real compilers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """Ordinary users' jobs spread over the cluster automatically, unless that is forbidden."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

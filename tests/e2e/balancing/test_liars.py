@@ -1,7 +1,5 @@
 """Real daemons that announce false loads: they attract no processes, and `explain` says why."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """After a recall, the balancer leaves the same user's other runs of the program at home."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """A checkpoint holds a job's own sockets, its files with two names, and its large outputs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

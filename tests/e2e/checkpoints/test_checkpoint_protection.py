@@ -1,7 +1,5 @@
 """A job of `mosrun --checkpoint` is protected, or its user is told why it is not."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

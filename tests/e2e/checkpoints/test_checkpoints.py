@@ -1,7 +1,5 @@
 """An ordinary user saves real jobs to a file, and restarts them."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -1,7 +1,5 @@
 """Any name that Linux allows works in a job's program, arguments, folder and files, and stays text in every output."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

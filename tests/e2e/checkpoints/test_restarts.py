@@ -1,7 +1,5 @@
 """The short form of `make restarts`: jobs go on after a reboot and after a power cut, on a new node each time."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.process import PIPE

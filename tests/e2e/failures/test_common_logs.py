@@ -1,7 +1,5 @@
 """A job outlives its host although others write or follow its log, and no line is lost or comes twice."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

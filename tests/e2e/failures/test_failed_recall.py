@@ -1,7 +1,5 @@
 """A job that cannot come home waits, and says why.  The administrator has closed its working directory."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A moved job whose home cannot carry out a write that the host has acknowledged."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

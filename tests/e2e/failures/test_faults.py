@@ -3,8 +3,6 @@
 `make faults` runs every fault at every step.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

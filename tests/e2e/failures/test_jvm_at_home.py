@@ -1,7 +1,5 @@
 """A Java virtual machine at home opens the counters of those that are away."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.process import PIPE

@@ -1,7 +1,5 @@
 """A reset or a cut between home and host costs time, never a job."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

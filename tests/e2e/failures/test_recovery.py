@@ -4,8 +4,6 @@ Node 1 takes points often, node 3 keeps its first point, and node 2 is the host.
 `make soak` try much more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

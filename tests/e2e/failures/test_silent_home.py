@@ -1,7 +1,5 @@
 """Home does not answer: no wait for it is unbounded, and a guest can be killed on its host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from subprocess import TimeoutExpired
 

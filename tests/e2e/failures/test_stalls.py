@@ -3,8 +3,6 @@
 All stalls are begun at once, so that the tests share the wait for STALL_S.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

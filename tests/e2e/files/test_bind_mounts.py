@@ -1,7 +1,5 @@
 """A directory that home has mounted twice: each of its paths keeps its own parent and its own flags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

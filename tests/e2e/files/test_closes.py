@@ -1,7 +1,5 @@
 """A watcher at home learns of a job's close once, when the job makes it, wherever the job has been meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

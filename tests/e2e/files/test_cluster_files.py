@@ -1,7 +1,5 @@
 """/mfs: the files of every node, for users and for processes that have moved."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """A placed job sees /mfs as it would at home, whatever has become of its host's mount."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """File locks across moves: which process holds them at home, and when."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """A host fetches a large file once for all jobs of a user, and never takes a changed file for the old."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import mmap

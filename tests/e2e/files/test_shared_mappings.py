@@ -1,7 +1,5 @@
 """While anybody may write to a file that is mapped shared, all that use it are on one node."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 

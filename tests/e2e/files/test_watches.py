@@ -1,7 +1,5 @@
 """A process that watches files stays at home, and gets each event once."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

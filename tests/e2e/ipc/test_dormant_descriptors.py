@@ -1,7 +1,5 @@
 """A forked worker moves although it has inherited descriptors that cannot, and is recalled before it uses one."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

@@ -1,7 +1,5 @@
 """A worker moves although it shares memory that it has not touched, and is recalled before it uses that memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

@@ -1,7 +1,5 @@
 """A name or an object that excludes other processes at home does so for a job that takes it while away."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

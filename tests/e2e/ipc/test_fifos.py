@@ -1,7 +1,5 @@
 """FIFOs, and pipes that others read, are used only at home."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """A move changes nothing about an internet socket; otherwise the process is refused or recalled."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The network traffic of a migrated process comes from its home, and none leaves its host directly."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

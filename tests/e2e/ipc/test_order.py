@@ -1,7 +1,5 @@
 """What a process did before it told another is visible to that one."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

@@ -1,7 +1,5 @@
 """Descriptors can be passed wherever a process is, and moves change nothing that its descriptors report."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

@@ -1,7 +1,5 @@
 """The workers of Python's pools move one by one: their semaphores and the pipes that these guard stay at home."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

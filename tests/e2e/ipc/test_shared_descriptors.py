@@ -1,7 +1,5 @@
 """Open files that a process shares with one at home: its epoll entries for them last, and it takes no input in vain."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

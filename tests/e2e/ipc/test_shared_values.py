@@ -1,7 +1,5 @@
 """Under `mosrun --wide`, a worker that has a multiprocessing.Value stays at home."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

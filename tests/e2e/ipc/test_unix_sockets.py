@@ -1,7 +1,5 @@
 """Programs away talk with servers and logs of their home through unix sockets."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.node import Node

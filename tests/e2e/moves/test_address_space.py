@@ -1,7 +1,5 @@
 """Processes that manage their own address space: runtimes that reserve terabytes, and Valgrind."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 So are the settings that are changed at home during a move.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

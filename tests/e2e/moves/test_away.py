@@ -1,7 +1,5 @@
 """A real process moves to another node and back, seen by its parent, its user and itself."""
 
-from __future__ import annotations
-
 import os
 import signal
 from subprocess import CalledProcessError

@@ -1,7 +1,5 @@
 """On a slow link, memory is compressed in all three directions, if both nodes can and home allows it."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

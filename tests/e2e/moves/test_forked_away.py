@@ -1,7 +1,5 @@
 """A child that is forked on a host has its PID at home from the start."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

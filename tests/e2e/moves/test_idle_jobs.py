@@ -1,7 +1,5 @@
 """The shims of a job that waits seldom wake up, and notice what they would notice of a busy one."""
 
-from __future__ import annotations
-
 import os
 import time
 

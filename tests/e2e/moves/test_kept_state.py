@@ -1,7 +1,5 @@
 """State that a move must keep, or for which it must be refused before the process is frozen."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from pathlib import Path

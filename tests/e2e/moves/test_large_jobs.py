@@ -1,7 +1,5 @@
 """Jobs with many threads, mapped files and so on move, and those past a limit are refused before the freeze."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Iterator

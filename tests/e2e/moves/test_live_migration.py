@@ -1,7 +1,5 @@
 """Memory is copied while the process runs, in all three directions, and arrives exactly."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

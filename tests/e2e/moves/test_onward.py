@@ -1,7 +1,5 @@
 """Migrating on from host to host, and coming home with children."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """A program that a body starts shows in its deputy, and has the CPU time that the process has used so far."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -3,8 +3,6 @@
 The nodes imitate that rule, so that these tests hold on any kernel.  tests/vm/scenario_kernels.py has a real one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

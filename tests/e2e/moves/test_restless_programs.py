@@ -3,8 +3,6 @@
 OPENMOSIX_STRESS_MOVES is the number of moves for all programs together; `make stress` sets it to 2000.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -4,8 +4,6 @@ A kernel that offers 33 bytes kills a thread whose numbers were overwritten; tes
 An older one only sets them again, so this test watches a byte beside them, which it leaves alone.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from migrated.linux import kernel_features

@@ -1,7 +1,5 @@
 """What language runtimes do unasked: Go keeps a cgroup file open and offers files to epoll; libuv creates io_urings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

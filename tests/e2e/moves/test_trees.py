@@ -1,7 +1,5 @@
 """A process tree moves as a unit, and each of its processes keeps a deputy at home."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

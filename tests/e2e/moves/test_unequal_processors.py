@@ -4,8 +4,6 @@ All virtual nodes have one processor.  So their daemons announce different ones,
 in a mapped file, which the test replaces while the process is on its way.  `make vm-test` has real differences.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Delays single channels between home and host, by stopping the threads that serve them for most of the time."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

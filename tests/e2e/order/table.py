@@ -1,7 +1,5 @@
 """The games of the table, and how one is played."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

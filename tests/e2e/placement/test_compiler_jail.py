@@ -1,7 +1,5 @@
 """GCC in a compiler jail: what a warm job costs, and that it ends with the object of a run at home whatever happens."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys
@@ -26,7 +24,6 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER = "om"
-CLONE_FS = 0x200
 SOURCE = "#include <stdio.h>\n#include <a.h>\n#include <b.h>\nint main(void) { return puts(A B); }\n"
 FLAGS = "-Ione -Itwo -Bbin/ -c"
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
@@ -245,8 +242,8 @@ def test_the_files_are_those_of_a_run_at_home(project: Project, commands: str) -
 def test_a_job_that_fills_the_room_for_temporary_files_is_recalled(lab: PlacedLab, project: Project) -> None:
     def shrink() -> None:
         with open(lab.host.path_of(f"/proc/{driver}/ns/mnt"), "rb") as namespace:
-            fs_syscalls.unshare(CLONE_FS)
-            fs_syscalls.setns(namespace.fileno(), fs_syscalls.CLONE_NEWNS)
+            os.unshare(os.CLONE_FS)
+            os.setns(namespace.fileno(), os.CLONE_NEWNS)
         fs_syscalls.mount("none", "/dev/.om/tmp", None, syscalls.MS_REMOUNT, "size=8k")
 
     project.before_assembling(WAIT)

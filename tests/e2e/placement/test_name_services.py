@@ -1,7 +1,5 @@
 """A process that is away looks up names through home's nscd, and stays away."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Placed processes are listed, moved, expelled and counted like other guests, also by daemons that have restarted."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

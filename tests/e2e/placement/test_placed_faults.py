@@ -1,7 +1,5 @@
 """A few cases of the fault matrix for placed processes, and a few rows of the conformance suite's way "placed"."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

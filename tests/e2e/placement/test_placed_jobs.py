@@ -1,7 +1,5 @@
 """Programs that start on another node, seen from home: descriptors, signals, the end, recalls and faults."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import signal

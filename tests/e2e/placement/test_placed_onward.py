@@ -1,7 +1,5 @@
 """A placed process is sent on and drained, and shares the files of home without delay."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A placed job whose host is lost starts anew at home, and ends as if it had run once."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

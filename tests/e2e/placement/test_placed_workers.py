@@ -3,8 +3,6 @@
 Home has one processor and the host sixteen, both emulated.  No process is moved away, so a worker there was placed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """A node learns a program, places it by the balancer's rules, and tells of that.  Only a private copy is marked."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -5,8 +5,6 @@
 
 # ruff: noqa: F811 - the fixtures are imported
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

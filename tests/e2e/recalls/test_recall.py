@@ -1,7 +1,5 @@
 """Recall: a migrated process is brought home before a system call that cannot work on the host."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """A job of a desktop's login keeps its CAP_WAKE_ALARM wherever it runs, and gains no other capability."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The helpers of a migrated process have clear names in ps, and the process's user cannot kill them."""
 
-from __future__ import annotations
-
 import pytest
 
 from omlab.cluster import Cluster

@@ -1,7 +1,5 @@
 """A job's cgroup limits follow it to other nodes; the daemon's own settings do not."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A BPF program that filters the network of a job's cgroup keeps the job at home."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

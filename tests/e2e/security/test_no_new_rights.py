@@ -1,7 +1,5 @@
 """A move grants no rights: the guards against a changed path, an O_PATH descriptor and a set-user-ID process."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

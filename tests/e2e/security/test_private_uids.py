@@ -1,7 +1,5 @@
 """A guest has a private uid on its host, where om is another person.  Only alice is declared to be the same on both."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`mosctl join` asks whether equal accounts are the same people, and only a yes opens their files to each other."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 

@@ -1,7 +1,5 @@
 """With default settings, om of one node is a stranger to om of another, as a colleague with the same uid would be."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

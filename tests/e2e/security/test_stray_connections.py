@@ -1,7 +1,5 @@
 """Connections from strangers to a guest's ports neither fail nor delay its moves."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 

@@ -1,7 +1,5 @@
 """The unread bytes of a process's own pseudo-terminal are read once, and as they were."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """Job control of an interactive shell whose job runs elsewhere: keys, stops, continuing, window size, end of input."""
 
-from __future__ import annotations
-
 import fcntl
 import re
 import struct

@@ -1,7 +1,5 @@
 """Terminal input for a migrated job that does not read, changes modes, has children, or loses its terminal."""
 
-from __future__ import annotations
-
 import os
 import re
 import termios

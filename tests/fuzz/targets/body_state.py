@@ -12,6 +12,6 @@ SEEDS = [*map(encode_state, _STATES), encode_state(msgspec.structs.replace(_STAT
 def run(data: bytes) -> bool:
     try:
         decode_state(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return False
     return True

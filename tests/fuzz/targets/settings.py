@@ -1,12 +1,12 @@
 """openmosix.toml with all its sections, and the original's openmosix.config. The file is a memfd."""
 
-import os
 from pathlib import Path
 
 from omdiscd.configuration.config import Hpc, load_config, section
 from omdiscd.configuration.openmosix_config import apply_to, read_openmosix_config
 from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 from omdiscd.core.admin import AdminSettings
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 
 _SECTIONS = {"balancing": BalancingForm, "migration": MigrationForm, "mfs": FilesForm, "hpc": Hpc}
@@ -41,7 +41,7 @@ def _is_toml(path: Path) -> bool:
 
 
 def run(data: bytes) -> bool:
-    with open(os.memfd_create("settings"), "wb", buffering=0) as file:
+    with open(linux_calls.memfd_create("settings"), "wb", buffering=0) as file:
         file.write(data)
         path = Path(f"/proc/self/fd/{file.fileno()}")
         return _is_original(path) | _is_toml(path)

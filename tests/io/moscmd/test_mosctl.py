@@ -1,7 +1,5 @@
 """mosctl: every command and alias, its output, its output when nothing changes, and exit statuses."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """migrate, mosrun and the wrapper scripts as processes of their own, against the real control server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

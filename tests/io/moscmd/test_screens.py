@@ -1,7 +1,5 @@
 """mps, mtop and mosmon as processes: once as text and JSON, live on a terminal, closed pipes, no daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """`mosctl slurm-config` and `slurm-update` as far as they need no Slurm.  `make slurm` tests them with it."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """Administration at run time: storing settings, querying nodes, emptying a node, permissions over processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

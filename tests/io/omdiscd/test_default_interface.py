@@ -1,7 +1,5 @@
 """The interface that the daemon chooses, asked of the kernel in network namespaces of their own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -37,7 +37,7 @@ def test_each_file_system_of_home_folders_gets_its_line() -> None:
 @pytest.mark.root
 def test_a_nearly_full_disk_is_named(tmp_path: Path) -> None:
     def work() -> None:
-        fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
+        os.unshare(os.CLONE_NEWNS)
         fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
         fs_syscalls.mount("none", str(tmp_path), "tmpfs", 0, "size=9m")
         found = said(home_folders([account(tmp_path), account(tmp_path / "missing")], {str(tmp_path): "tmpfs"}))

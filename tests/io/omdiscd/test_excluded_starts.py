@@ -1,7 +1,5 @@
 """The move that follows the start of a job of `mosrun` and the administrator's exclusions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from functools import partial

@@ -1,7 +1,5 @@
 """The hpc tree as the kernel shows it: texts, modes, refusals, waiting, interruption, dead daemons."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """What the daemon reads of a node with many processes, and in which thread.  The tests hold counts, not times."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

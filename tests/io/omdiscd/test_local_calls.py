@@ -1,7 +1,5 @@
 """System time in calls that any node answers does not keep a process at home; that in calls on files does."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """The queue of a real pool is read from outside."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The tasks of a real pool's worker are counted from outside."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -17,7 +17,7 @@ from migrated.probe.status import state_of
 from omdiscd.wire.header import MAGIC, DatagramHeader, pack_header
 from omdiscd.wire.messages import Pulse, encode_message
 from omdiscd.wire.seal import Sealer, key_id
-from omprotocol import control
+from omprotocol import control, linux_calls
 from omprotocol.errors import MosixError
 from tests.support.daemons import DEADLINE_S, GOSSIP_PORT, KEY, OneDaemon
 from tests.support.tiers import slow
@@ -260,17 +260,17 @@ def test_in_the_background_the_command_returns_when_the_daemon_serves(one: OneDa
     assert (started.returncode, started.stderr) == (0, "")
     status = one.status()
     pid = int(one.paths.pid_file.read_text())
-    descriptor = os.pidfd_open(pid)
+    descriptor = linux_calls.pidfd_open(pid)
     try:
         assert status["pid"] == pid
         assert os.getsid(pid) != os.getsid(0)
-        signal.pidfd_send_signal(descriptor, signal.SIGUSR1)
-        signal.pidfd_send_signal(descriptor, signal.SIGHUP)
+        linux_calls.pidfd_send_signal(descriptor, signal.SIGUSR1)
+        linux_calls.pidfd_send_signal(descriptor, signal.SIGHUP)
         assert one.status()["pid"] == pid
-        signal.pidfd_send_signal(descriptor, signal.SIGTERM)
+        linux_calls.pidfd_send_signal(descriptor, signal.SIGTERM)
         _wait_until_gone(descriptor)
     except BaseException:
-        signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+        linux_calls.pidfd_send_signal(descriptor, signal.SIGKILL)
         raise
     finally:
         os.close(descriptor)

@@ -1,7 +1,5 @@
 """Controlling processes on another node: how users are identified there, and what is never allowed remotely."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -103,7 +103,7 @@ def test_leftovers_of_a_killed_keeper_are_removed_by_name() -> None:
     assert traces(cluster.name) == []
 
 
-def omlab(*arguments: str, text: str = "") -> "subprocess.CompletedProcess[str]":
+def omlab(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
     command = [str(Path(sys.executable).with_name("omlab")), *arguments]
     return subprocess.run(command, input=text, capture_output=True, text=True, timeout=100, check=False)
 

@@ -1,7 +1,5 @@
 """The collector as a program: sampling, a daemon that goes away, a full file, kill -9, start and stop."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The view as a command: which page it opens, to whom it listens, and how a browser gets the address."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import os

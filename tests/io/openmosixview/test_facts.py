@@ -1,7 +1,5 @@
 """What pages of the view show beside processes and nodes: programs run, guests, metrics, histories."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The view over HTTP: access control, refused requests, data sent to pages, and requests passed to the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

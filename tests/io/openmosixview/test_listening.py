@@ -1,7 +1,5 @@
 """What a client without a session can do with the port: one request, within a deadline, among few like it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -3,8 +3,6 @@
 The exit status is 0 only if all were right, and something was placed, moved or saved.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

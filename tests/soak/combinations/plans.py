@@ -1,7 +1,5 @@
 """What happens in a round: which jobs and batches run on one host, and what is done to them and when.  Pure."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

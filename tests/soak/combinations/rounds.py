@@ -1,7 +1,5 @@
 """Plays a round: runs its work on one host, takes its steps, and has the results judged."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The cluster of the test, and the two nodes of it on which a round is played."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

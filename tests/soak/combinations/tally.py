@@ -1,7 +1,5 @@
 """The counts that show what some rounds have really tested.  Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What a round needs of a running batch or job."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 

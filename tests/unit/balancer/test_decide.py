@@ -1,7 +1,5 @@
 """The deciding function: filters, choice, memory, drain, explanation and replay."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

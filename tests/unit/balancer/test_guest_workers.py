@@ -1,7 +1,5 @@
 """When a guest goes home so that its workers can spread."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

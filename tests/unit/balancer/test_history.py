@@ -1,7 +1,5 @@
 """What the balancer learns from earlier runs, from exits, from its moves and from processes away."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

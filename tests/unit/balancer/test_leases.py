@@ -1,7 +1,5 @@
 """The record of the capacity that a node has reserved for arriving processes."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

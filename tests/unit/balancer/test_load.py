@@ -1,7 +1,5 @@
 """Load, speed, decay and cost against openMosix's documented numbers."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

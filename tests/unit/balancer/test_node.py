@@ -1,7 +1,5 @@
 """The core of one node: events in, commands out."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """A wide node's moves overlap until its link or its processors are the limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from balancer.departures import LINK_QUEUE_S

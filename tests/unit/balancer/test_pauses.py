@@ -1,7 +1,5 @@
 """Jobs that grow faster than they can be moved are paused, and never all of them for good."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """How long the tasks in a pool's queue are expected to last."""
 
-from __future__ import annotations
-
 from balancer.pool_queue import PoolQueue, QueuedTasks, QueueReading
 
 

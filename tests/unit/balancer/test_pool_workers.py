@@ -1,7 +1,5 @@
 """A pool's worker leaves only with tasks that are worth it, and comes back as soon as they no longer are."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The balancer is pure: no I/O, no clock, no randomness of its own, and only pure modules of a sibling package."""
 
-from __future__ import annotations
-
 import ast
 import pathlib
 

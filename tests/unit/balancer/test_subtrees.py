@@ -1,7 +1,5 @@
 """Which processes move together, and how the core treats such a subtree."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The load vector on the wire, and the gossip that carries it."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

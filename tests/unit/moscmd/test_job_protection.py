@@ -1,7 +1,5 @@
 """When the saver saves or checks its job, and what it tells the user."""
 
-from __future__ import annotations
-
 import pytest
 
 from moscmd.checkpoints.core.protection import JobProtection

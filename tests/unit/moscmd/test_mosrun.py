@@ -1,7 +1,5 @@
 """mosrun's arguments: what each option means, what may not be combined, and the rule about the lock."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What mosmon, mps and mtop show: charts for any size, the extra column, columns of rows."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Any

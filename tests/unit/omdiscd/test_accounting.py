@@ -1,7 +1,5 @@
 """The counters of moves and CPU time: counting, storing, adding up, and their two texts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

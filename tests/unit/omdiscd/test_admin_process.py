@@ -1,7 +1,5 @@
 """Per-process settings: what is accepted, who inherits, what an exec keeps."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The administrator's settings: ranges, "already" answers, storing, status bits, and the load filter."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

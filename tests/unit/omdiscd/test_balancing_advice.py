@@ -1,7 +1,5 @@
 """What the balancer answers when migration asks where a program belongs and whether a guest may go on."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """How the daemon notices exits, tells programs apart, counts calls on sockets and limits its own CPU time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The sampler and the facts derived from its sweeps, tested on real child processes in known states."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import itertools

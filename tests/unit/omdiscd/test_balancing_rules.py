@@ -1,7 +1,5 @@
 """Inputs of the balancer: which processes it may move, the node's size and speed, and arriving processes."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

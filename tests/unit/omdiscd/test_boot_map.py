@@ -1,7 +1,5 @@
 """Which map a node starts with, on which interface, and what is said about the maps that it does not use."""
 
-from __future__ import annotations
-
 import os
 from ipaddress import IPv4Address
 from pathlib import Path

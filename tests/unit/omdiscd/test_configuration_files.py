@@ -1,7 +1,5 @@
 """Map, openmosix.config and openmosix.toml as editors save them, and what is said about mistakes in them."""
 
-from __future__ import annotations
-
 import codecs
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """When the balancer tries again after a failed move."""
 
-from __future__ import annotations
-
 import pytest
 
 from migrated.core.reasons.staying import Why

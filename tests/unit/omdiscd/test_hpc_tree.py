@@ -1,7 +1,5 @@
 """The hpc tree's pure parts: paths, inode numbers, orders, errnos."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """What the balancer leaves alone beyond services: desktop programs, the commands of openMosix, the lists."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

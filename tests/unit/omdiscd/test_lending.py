@@ -1,7 +1,5 @@
 """Lending a workstation: when its owner counts as active, and idle priority in the layouts of cgroup v2."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

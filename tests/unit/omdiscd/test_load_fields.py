@@ -1,7 +1,5 @@
 """The named fields of load entries."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import example, given

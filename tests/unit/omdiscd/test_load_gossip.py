@@ -1,7 +1,5 @@
 """What a daemon tells others of its load, and when."""
 
-from __future__ import annotations
-
 from balancer.events import LeaseAsked
 from balancer.leases import LeaseAsk
 from balancer.vector import decode

@@ -1,7 +1,5 @@
 """One account holds a node's memory: its limits, its leases, arriving jobs and the placed jobs of every home."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """The log of migrations, and when other nodes are asked for their new entries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The original's configuration file: its variables, quoting, and lines that are not variables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """What a job of Slurm has asked for decides which nodes may take its processes."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

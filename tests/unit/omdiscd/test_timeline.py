@@ -1,7 +1,5 @@
 """The file that labels a job, and the log of stays."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

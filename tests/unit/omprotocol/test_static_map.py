@@ -1,7 +1,5 @@
 """The grammar of the node map and every check that refuses a table."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address
 
 import pytest

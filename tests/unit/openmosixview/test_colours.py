@@ -1,7 +1,5 @@
 """Colours of the view can be told apart: contrasts by WCAG 2.2 AA, in both colour schemes and on paper."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

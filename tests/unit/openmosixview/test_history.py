@@ -1,7 +1,5 @@
 """The collector's database: writing, thinning, reading, saving, and files it must not touch."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterator

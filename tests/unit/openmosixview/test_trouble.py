@@ -1,7 +1,5 @@
 """What the first page says is wrong, and what the cluster has gained."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

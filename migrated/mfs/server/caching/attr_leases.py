@@ -6,8 +6,6 @@ Unlike inotify, this also finds changes made through another hard link, a mappin
 network file system. `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import os

@@ -8,8 +8,6 @@ before each message from home that a job can observe. `now` is in monotonic seco
 Libraries and installed files are exempt. Every program has some open, so every message would wait for a check.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -8,8 +8,6 @@ is enough for a small directory. Its leases carry no attributes, which would all
 `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

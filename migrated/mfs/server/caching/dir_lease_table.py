@@ -5,8 +5,6 @@ the system call that causes it. So if the server reads the events after preparin
 `take` before them, the guest never learns of a change that a lease contradicts. `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -5,8 +5,6 @@ hard link, through a bind mount of the file, or through a descriptor whose name 
 The working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Final

@@ -5,8 +5,6 @@ still have the entry cached and the guest did not make the change itself. The ho
 the user may not read, for which no watch is left, or which other machines can change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -9,8 +9,6 @@ with the reply for as long as the kernel is seen to want them. Likewise, the las
 end marker, and a symbolic link with its target.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -3,8 +3,6 @@
 The working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import os
 import select
 

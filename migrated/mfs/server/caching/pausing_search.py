@@ -4,8 +4,6 @@ An old result would let the host cache a file that has been mapped since.  So th
 the shim, and waits for a new search.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import mmap

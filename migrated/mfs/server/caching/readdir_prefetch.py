@@ -7,8 +7,6 @@ time, inotify replaces that check for regular files, as with a directory lease.
 At most one listing is kept, along with its lookup counts. `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections import deque

@@ -9,8 +9,6 @@ pages again. By then it knows the size, since it asks for the attributes before 
 counts too: an invalidation may have crossed the GETATTR before that open, and the next GETATTR must then get through.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable

@@ -9,8 +9,6 @@ by then belong to a new directory, in which getcwd(2) would fail. Only in a remo
 `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Grants of write-behind credit, given while a file's disk has room."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -7,8 +7,6 @@ Home must see each open of any other file.  So the kernel may not cache its name
 has a name already, it may not cache the attributes either, and asks for them when it checks the permissions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import operator
 import os

@@ -4,8 +4,6 @@ A file is opened for reading at its lookup, so that a job can go on reading it w
 can come home with it.  It is opened for writing at a job's first write.  A job's files are closed when it has ended.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import deque

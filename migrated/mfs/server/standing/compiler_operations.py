@@ -4,8 +4,6 @@ Most are the usual ones.  Their requests first get the handle that an OPEN would
 replies are shortened as `CompilerCaching` decides.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -149,7 +147,7 @@ class CompilerOperations:
             self.pushes.changes(header.nodeid)
         changed = LINK_IN.unpack(body).value if header.opcode == Opcode.LINK else header.nodeid
         target = RENAME_IN.unpack(body).value if header.opcode in _RENAMES else header.nodeid
-        named = map(self._node_at, (header.nodeid, target), changed_names(header.opcode, body))
+        named = map(self._node_at, (header.nodeid, target), changed_names(header.opcode, body), strict=False)
         for node in filter(None, (self._session.nodes.known(changed), *named)):
             self._caching.changes(node)
 
@@ -173,7 +171,7 @@ class CompilerOperations:
         nodes = self._session.nodes
         try:
             status = os.stat(name, dir_fd=nodes.get(directory).fd, follow_symlinks=False)
-        except (OSError, ValueError):  # the name is new, or the operation will fail
+        except OSError, ValueError:  # the name is new, or the operation will fail
             return None
         return nodes.with_key((status.st_dev, status.st_ino))
 

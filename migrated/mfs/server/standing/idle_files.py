@@ -4,8 +4,6 @@ The host keeps its cache.  The descriptors are opened again before the next job 
 changed meanwhile is invalidated as usual.  Only the root mount's directories and root's files there stay open.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

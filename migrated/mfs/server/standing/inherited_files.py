@@ -7,8 +7,6 @@ no permission at home. The first open gets the description itself, and its close
 To the host's kernel such a file is another inode than the same file under its name, so nothing of it is cached.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import mmap

@@ -7,8 +7,6 @@ The order has a thread of its own, because the server's loop may be waiting for 
 only replaces descriptors by O_PATH ones, so the loop's tables stay valid until the host's RELEASE.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

@@ -5,8 +5,6 @@ briefly. `check` runs before a job starts, and periodically. It compares a name 
 stat(2), if inotify has reported it or does not cover it (see reported_names). `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import operator

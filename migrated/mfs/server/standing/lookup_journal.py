@@ -4,8 +4,6 @@ A record is only a hint: each server looks the name up for itself.  So the ring 
 lost or garbled costs a round trip at most.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Iterator

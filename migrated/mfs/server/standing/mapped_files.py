@@ -5,8 +5,6 @@ mapped for writing, and its ctime is older than that search.  The placer or home
 read the result from shared memory.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -4,8 +4,6 @@ The host's kernel drops a file's pages when it sees another size or mtime. That 
 restored, so the server compares the ctime at each open. `now` is in monotonic seconds.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

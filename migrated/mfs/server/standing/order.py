@@ -1,7 +1,5 @@
 """What a placer and a standing file server share about changes at home, besides the order of invalidations."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

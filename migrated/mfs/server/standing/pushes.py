@@ -10,8 +10,6 @@ The server carries out the usual operation, and from then on treats the reply as
 the undo logs therefore need no rule of their own.  Only what gets a lease is pushed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

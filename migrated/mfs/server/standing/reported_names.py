@@ -5,8 +5,6 @@ inode reports changes through other hard links. A regular file must also be an i
 store to a shared mapping. The working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -1,7 +1,5 @@
 """Which files are common logs: a job appends to them while other processes read or write them."""
 
-from __future__ import annotations
-
 import contextlib
 import stat
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The shim's side of the undo logs of one file server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum
@@ -299,7 +297,7 @@ class UndoControl:
                     while packet := await loop.sock_recv(self._channel, PACKET_BYTES):
                         if (answer := msgspec.msgpack.decode(packet, type=UndoAnswer)).serial == self._serial:
                             return answer
-            except (TimeoutError, BlockingIOError):
+            except TimeoutError, BlockingIOError:
                 raise UndoFailed(f"its file server has not answered within {timeout_s:g} s") from None
             except ConnectionError:
                 pass  # the same as the end of the stream

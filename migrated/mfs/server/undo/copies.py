@@ -1,7 +1,5 @@
 """Copies between files for a rollback.  The working directory must be /proc/self/fd."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -5,8 +5,6 @@ home, and may never make a call that could report the error.  So it is given up,
 messages wait for its writes, so the shim finds the failure here before any message that was sent after the write.
 """
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ and when the root of a job asks for a change although its deputy has ended.  It 
 parent may see the exit before the shim does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import mmap
@@ -18,6 +16,7 @@ from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, Header
 from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.server.session import ServerSession
+from omprotocol import linux_calls
 
 SOLE_JOB: Final = 1
 """The job of a server that is not a standing one."""
@@ -85,7 +84,7 @@ def job_of(session: ServerSession, header: Header, body: memoryview) -> int:
 
 def _has_ended(pid: int) -> bool:
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = linux_calls.pidfd_open(pid)
     except OSError as error:  # without a free descriptor, the shim's own fence follows in a moment
         return error.errno == errno.ESRCH
     try:

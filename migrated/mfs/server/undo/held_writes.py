@@ -6,8 +6,6 @@ logs".  A held write is answered, and entered into the undo log, like any other.
 The shim's orders have a thread of their own, which needs no lock that the server holds during a request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -31,6 +29,7 @@ from migrated.mfs.server.undo.changed_file import ChangedFile
 from migrated.mfs.server.undo.common_logs import CommonLogs
 from migrated.mfs.server.undo.fence import FileFence
 from migrated.mfs.server.undo.hold_control import JOB, HoldControl
+from omprotocol import linux_calls
 
 _BYTES_MAX, _WRITES_MAX, _FILES_MAX = 4 << 20, 65536, 64
 """For one job.  The last counts different files or ways to write them."""
@@ -259,5 +258,5 @@ def _carry_out(write: _Write) -> None:
     """After a short write, the next one succeeds or raises the cause."""
     data, offset = memoryview(write.data), write.offset
     while data:
-        count = os.pwritev(write.fd, [data], offset, write.how)
+        count = linux_calls.pwrite(write.fd, data, offset, write.how)
         data, offset = data[count:], offset if offset < 0 else offset + count

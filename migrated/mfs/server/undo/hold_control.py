@@ -1,7 +1,5 @@
 """What a shim and its file server share about held writes (see held_writes), and the shim's side of that."""
 
-from __future__ import annotations
-
 import logging
 import mmap
 import socket

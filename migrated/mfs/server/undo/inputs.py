@@ -1,7 +1,5 @@
 """The files that a job has read since its recovery point.  It can repeat its work only while they are unchanged."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone

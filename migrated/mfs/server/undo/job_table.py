@@ -3,8 +3,6 @@
 So neither wakes the other when a job starts or ends.  Each word has one writer.
 """
 
-from __future__ import annotations
-
 import mmap
 from typing import Final
 

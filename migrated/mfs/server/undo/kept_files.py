@@ -1,7 +1,5 @@
 """The files and directories that the undo logs of one server keep open, and which jobs have changed which file."""
 
-from __future__ import annotations
-
 import os
 import resource
 import stat

@@ -8,8 +8,6 @@ The methods that announce a change raise CannotUndo or OSError, and otherwise re
 working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

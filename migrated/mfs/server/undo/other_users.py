@@ -1,7 +1,5 @@
 """Finds the processes that use a job's files without an event, or could during the rollback.  Runs in the shim."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

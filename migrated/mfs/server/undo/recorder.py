@@ -6,8 +6,6 @@ The orders have a thread of their own, since the server's loop is blocked in a r
 the name of its mount point, and so every path into it shows as a lookup, before it can have an effect.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -311,7 +309,7 @@ class UndoRecorder:
             return None
         try:
             return self._held.wants(job, body, log.files)
-        except (OSError, ValueError):  # a bad request, which fails when it is carried out
+        except OSError, ValueError:  # a bad request, which fails when it is carried out
             return None
 
     def _log_of(self, job: int) -> UndoLog | None:

@@ -1,7 +1,5 @@
 """Tells an undo log what a FUSE request is about to do.  A change that is not listed here voids the point."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

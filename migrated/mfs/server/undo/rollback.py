@@ -5,8 +5,6 @@ again, which `close` takes back.  `finish` is the only step that removes anythin
 atomic call for each name.  The working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

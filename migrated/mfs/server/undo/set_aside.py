@@ -3,8 +3,6 @@
 The file server does this with the user's rights.  The working directory must be /proc/self/fd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

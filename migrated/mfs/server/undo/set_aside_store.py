@@ -4,8 +4,6 @@ They lie beside the state directory, which users may be unable to enter and whic
 belongs to its user, and only root can add or remove one.  All functions block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

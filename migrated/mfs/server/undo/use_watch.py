@@ -5,8 +5,6 @@ Unlike inotify, it tells the server's own accesses from those of others.  It nee
 It does not notice a process that has only seen a name or its attributes, or that reads through an older mapping.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

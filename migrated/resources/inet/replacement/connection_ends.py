@@ -1,7 +1,5 @@
 """On the host: describes a stopped body's TCP connections, so that home can replace them (new_connections.py)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Container, Iterable
 from ipaddress import ip_address

@@ -6,8 +6,6 @@ outside the tree, the shim joins the far end to the real socket until the connec
 not accepted yet connects to the real listener again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ made in home's network namespace.  So the new listener is in a namespace in whic
 process closes it, the shim accepts on the real listener, and connects to the new one from each client's address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ That is possible only by accepting them.  So each client then connects again and
 listeners as they were.  It also fetches what a closed end has not sent yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

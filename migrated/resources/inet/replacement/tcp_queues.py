@@ -3,8 +3,6 @@
 Source: TCP_REPAIR in net/ipv4/tcp.c.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -9,8 +9,6 @@ A thread that holds no lock gets no copy, since another reader could take the sa
 events of the real pipe if that is possible (see `answer_poll`).  Otherwise the tree is recalled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

@@ -4,8 +4,6 @@ The thread stays in its system call until then, and no move or recovery point be
 tree is stopped, each message is either in home's pipe or in the process, and the shims have nothing to carry along.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -7,8 +7,6 @@ and transfers the rest by itself.
 A transfer that needs no wait is logged for a recovery.  Any other voids the recovery point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ moscmd/wide_tools/python/openmosix_queues.py makes the request, by getsid(SEMAPH
 mailbox).  A job keeps that module across upgrades, so the layout never changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

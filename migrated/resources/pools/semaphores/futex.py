@@ -1,7 +1,5 @@
 """The futex system calls that semaphores need.  Addresses are in this process.  Source: futex(2), futex_waitv(2)."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import struct

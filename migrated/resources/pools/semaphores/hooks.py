@@ -5,8 +5,6 @@ that page.  No file changes.  The hooks change nothing for a real semaphore, so 
 failure can still refuse the move, and are never removed.  They disappear at the next execve(2).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Gives a substitute to a thread that opens a semaphore on its host, as the result of the mmap(2) in sem_open(3)."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ single-stepped until its call has returned.  A wait is made to fail, which lets 
 waiters, and the thread is then set up to wait again through the hook.  The result is valid whether or not it moves.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from collections.abc import Collection, Iterable, Iterator, Sequence

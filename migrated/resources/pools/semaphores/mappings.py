@@ -1,7 +1,5 @@
 """Finds the named POSIX semaphores that a process tree shares with other processes.  Only reads /proc."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Replaces mappings of files in the images by inaccessible anonymous memory, which only keeps their addresses free."""
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Container, Iterable, Mapping
 

@@ -4,8 +4,6 @@ The memory is glibc's struct new_sem: the value, the number of waiters, and flag
 it, so the shim calls only sem_trywait(3), which ignores the flags, and makes the futex calls itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import errno

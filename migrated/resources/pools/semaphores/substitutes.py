@@ -5,8 +5,6 @@ anonymous memory, so that the guest shim can wake the threads that sleep on it, 
 moves take it along.  The process can overwrite it, and reaches only its own semaphores with any number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import mmap
@@ -23,6 +21,7 @@ from migrated.linux.procfs import read_memory
 from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee, raw_syscall
 from migrated.resources.pools.semaphores import futex
+from omprotocol import linux_calls
 
 _HEAD: Final = bytes(8) + b"omES" + b"a semaphore at home\0"
 """The size of a sem_t.  The mark is where a real one has its flags."""
@@ -94,7 +93,7 @@ def _new_wakes() -> int:
 
 @functools.cache
 def _anonymous_device() -> int:
-    fd = os.memfd_create("device")
+    fd = linux_calls.memfd_create("device")
     try:
         return os.fstat(fd).st_dev
     finally:

@@ -1,7 +1,5 @@
 """No exec fails because its event finds no memory or no descriptor."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

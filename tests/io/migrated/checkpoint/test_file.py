@@ -1,7 +1,5 @@
 """The stored format of a checkpoint, and what a restart does to the job's files."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

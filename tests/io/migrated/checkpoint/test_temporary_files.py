@@ -3,8 +3,6 @@
 Its job has written `own` in a TMPDIR below its working directory, and /tmp/parts.  /tmp/work is other work of its user.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Cleanup removes what killed guest shims left behind, and nothing else."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The migration service with placed processes.  The test itself plays the placer and the standing shim."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

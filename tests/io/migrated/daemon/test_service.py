@@ -1,7 +1,5 @@
 """The migration service keeps nothing about a home shim after that shim has exited."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Suspending a process when memory is short: its parent does not notice, and it is always resumed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The error of a shim that fails to start reaches the daemon."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

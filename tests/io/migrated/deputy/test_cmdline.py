@@ -1,7 +1,5 @@
 """A deputy shows its body's name and command line, and has its own arguments back after a restore in place."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A process that becomes a deputy looks unchanged from outside, drops its memory and carries out commands."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal
@@ -20,6 +18,7 @@ from migrated.deputy.inject_fd import inject_descriptor
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.ptrace.freezer import Freezer, hierarchies
 from migrated.ptrace.tracee import Tracee, raw_syscall
+from omprotocol import linux_calls
 from tests.support.interpreter import PYTHON
 
 pytestmark = pytest.mark.root
@@ -379,7 +378,7 @@ def test_malformed_messages_are_dropped(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
     made, channel = original.make_deputy()
-    pidfd = os.pidfd_open(original.pid)
+    pidfd = linux_calls.pidfd_open(original.pid)
     forger = socket.socket(fileno=raw_syscall(438, pidfd, made.deputy_fd, 0))
     os.close(pidfd)
     for message in (b"x", bytes(128), b"\xff" * 128, b"y" * 1000):

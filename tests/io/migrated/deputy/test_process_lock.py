@@ -1,7 +1,5 @@
 """The per-process lock is exclusive, is inherited by children, and records effects."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A real standing shim with its jail and MFS.  The test is its home, on the loopback address."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -16,7 +14,7 @@ import tempfile
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -70,7 +68,6 @@ IDENTITY = Identity.create(bytes(32), 1)
 ADDRESS, LEASE_S = "127.0.0.1", 1.0
 INPUT, OUTPUT = 0, 1
 PIPES = [RelaySpec(INPUT, "", "pipe", True, False), RelaySpec(OUTPUT, "", "pipe", False, True)]
-_Message = TypeVar("_Message", bound=Message)
 
 
 class Job:
@@ -79,7 +76,7 @@ class Job:
     def __init__(self, link: JobLink) -> None:
         self.link, self.output = link, b""
 
-    async def expect(self, kind: type[_Message]) -> _Message:
+    async def expect[MessageT: Message](self, kind: type[MessageT]) -> MessageT:
         async with asyncio.timeout(LIMIT_S):
             while True:
                 if isinstance(message := await self.link.receive(), Data):

@@ -1,7 +1,5 @@
 """A real guest shim, with the test as its home: the body waits for the commit, and a dump leaves it running."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib
@@ -11,7 +9,7 @@ import socket
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -51,7 +49,6 @@ from tests.support.guest_lab import LIMIT_S, Guest
 pytestmark = [pytest.mark.root, pytest.mark.criu]
 IDENTITY = Identity.create(bytes(32), 1)
 INPUT, OUTPUT = 0, 1
-_Message = TypeVar("_Message", bound=Message)
 
 
 class DirectorySink(SaveSink):
@@ -88,7 +85,7 @@ class Home:
     def __init__(self, link: Link, shim: GuestShim) -> None:
         self.link, self.shim = link, shim
 
-    async def expect(self, kind: type[_Message]) -> _Message:
+    async def expect[MessageT: Message](self, kind: type[MessageT]) -> MessageT:
         async with asyncio.timeout(LIMIT_S):
             while not isinstance(message := await self.link.receive(), kind):
                 assert not isinstance(message, Failed | BodyEnded), message

@@ -1,7 +1,5 @@
 """The home dispatcher over real sockets: cancelled orders and a host that stalls."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator
@@ -20,6 +18,7 @@ from migrated.probe.progress import Stalled
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseGranted, LeaseRequest, Pages, Resume, Resumed
+from omprotocol import linux_calls
 from omprotocol.certificates import Identity
 
 PID = os.getpid()
@@ -33,7 +32,7 @@ def shim(tmp_path: Path) -> Iterator[HomeState]:
     identity = Identity.create(bytes(32), 1)
     spec = HomeSpec(PID, 0, 1, str(tmp_path), str(tmp_path), identity)
     record = Record(PID, 0, "", "", 1, State.AWAY, 1, 2, "", 0, "test")
-    yield HomeState(spec, identity, Journal(tmp_path), record, lock, pidfd := os.pidfd_open(PID))
+    yield HomeState(spec, identity, Journal(tmp_path), record, lock, pidfd := linux_calls.pidfd_open(PID))
     os.close(pidfd)
     lock.release()
 

@@ -13,6 +13,7 @@ from migrated.home.fence import JobFence
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
 from migrated.relay.messages import Data
 from migrated.wire.messages import BodyEnded, Message
+from omprotocol import linux_calls
 
 
 class Host:
@@ -47,7 +48,7 @@ class Host:
 @pytest.fixture
 def host() -> Iterator[Any]:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as deputy:
-        yield Host(deputy, pidfd := os.pidfd_open(deputy.pid))
+        yield Host(deputy, pidfd := linux_calls.pidfd_open(deputy.pid))
         os.close(pidfd)
 
 

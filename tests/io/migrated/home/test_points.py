@@ -1,7 +1,5 @@
 """What home keeps of a recovery point, and how the traffic on the link bears on it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """A compiled program that keeps its work in registers computes the same result across restores in place."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A deputy becomes the program that its body has started, where no user namespace can be created."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The snapshot of a body in a PID namespace has the IDs of that namespace."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A deputy that is restored in place has exactly the state of its body."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil
@@ -123,7 +121,7 @@ class Pair:
             try:
                 if PROGRAM.name in Path(f"/proc/{pid}/cmdline").read_text():
                     os.kill(pid, signal.SIGKILL)
-            except (OSError, ProcessLookupError):
+            except OSError, ProcessLookupError:
                 pass
         self.process.wait(20)
         os.close(self._hold)

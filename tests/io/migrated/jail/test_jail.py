@@ -14,6 +14,7 @@ import pytest
 from migrated.jail.init_process import InitProcess
 from migrated.jail.jail import Jail
 from migrated.linux.syscalls import user_siginfo
+from omprotocol import linux_calls
 from tests.support.guest_lab import LIMIT_S, Guest, release, restore, until
 
 pytestmark = [pytest.mark.root, pytest.mark.criu]
@@ -155,7 +156,7 @@ def test_losing_the_supervisor_at_the_barrier_aborts_the_restore(
     before = guest.beat()
     restore(jail, guest)
     jail.sock.shutdown(2)
-    pidfd = os.pidfd_open(jail.init_pid)
+    pidfd = linux_calls.pidfd_open(jail.init_pid)
     try:
         assert select.select([pidfd], [], [], LIMIT_S)[0]
     finally:
@@ -285,7 +286,7 @@ def test_the_jail_dies_with_its_supervisor(guest: Guest, scratch: Path) -> None:
             os._exit(1)
     os.close(writer)
     try:
-        init = os.pidfd_open(int(os.read(reader, 16)))
+        init = linux_calls.pidfd_open(int(os.read(reader, 16)))
     finally:
         os.kill(supervisor, signal.SIGKILL)
         os.waitpid(supervisor, 0)

@@ -1,7 +1,5 @@
 """A jail's cgroups account for its processes and keep them from exhausting the host."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Options that a program has set are copied from one socket to another."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -1,7 +1,5 @@
 """The page stream copies memory exactly, and rejects truncated, altered and unauthenticated streams."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import mmap

@@ -50,7 +50,7 @@ def test_export_is_what_the_process_sees_without_kernel_file_systems(tmp_path: P
 
 
 def _become_chrooted(ready_fd: int) -> None:
-    fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
+    os.unshare(os.CLONE_NEWNS)
     for name in ("disk", "proc", "sys", "tmp dir"):
         (HOME / name).mkdir()
     (HOME / "file").write_text("in the chroot")

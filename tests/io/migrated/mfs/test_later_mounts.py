@@ -1,7 +1,5 @@
 """A bind mount that is made while a file server runs."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from pathlib import Path

@@ -14,6 +14,7 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.server.standing.lookup_journal import RECORDS, JournaledName, LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
 from omlab.kernel import MS_SHARED
+from omprotocol import linux_calls
 from tests.io.migrated.mfs.test_no_opens import without_opens
 from tests.io.migrated.mfs.test_standing import CHANGES, IN_OPEN, SETTLED_S, view, without_home
 from tests.io.migrated.mfs.test_undo import Jobs
@@ -125,7 +126,7 @@ def test_the_outputs_of_other_hosts_cost_no_round_trip(tmp_path: Path) -> None:
         time.sleep(SETTLED_S)
         with without_opens() as lab, open(AWAY / "project/own.o", "w+b", buffering=0) as output:
             output.write(b"co")
-            os.pwritev(output.fileno(), [b"de"], 2, os.RWF_DSYNC)  # which the proxy does not acknowledge
+            linux_calls.pwrite(output.fileno(), b"de", 2, linux_calls.RWF_DSYNC)  # which the proxy does not acknowledge
             assert os.fstat(output.fileno()).st_size == 4
             lab.after_job()
             for name in ("one.o", "two.o"):

@@ -1,7 +1,5 @@
 """A file server that lacks an inotify instance, a watch or room for events shows no stale file."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -1,7 +1,5 @@
 """A learned program may have children on its host, until they would be better off at home."""
 
-from __future__ import annotations
-
 import os
 import signal
 

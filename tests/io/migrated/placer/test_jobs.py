@@ -1,7 +1,5 @@
 """A placed job from its start to its end or return, with a real placer and standing shim."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import signal

@@ -1,7 +1,5 @@
 """A placed job whose host is lost, with a real placer and standing shim."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

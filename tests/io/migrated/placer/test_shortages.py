@@ -1,7 +1,5 @@
 """A placed job whose home cannot carry out an acknowledged write, or is short of descriptors."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import signal

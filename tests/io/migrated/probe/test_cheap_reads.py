@@ -1,15 +1,13 @@
 """The cheap checks that are polled several times a second while a process is away miss nothing."""
 
-from __future__ import annotations
-
 import asyncio
+import os
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from migrated.linux import syscalls
 from migrated.resources.inet.sockstat import SocketCounts
 from omprotocol.rhythm import BEAT_S, next_beat, next_beat_s
 
@@ -17,7 +15,7 @@ from omprotocol.rhythm import BEAT_S, next_beat, next_beat_s
 def in_a_network_of_its_own(work: Callable[[], None]) -> None:
     """Run `work` in a temporary thread that has its own network namespace."""
     with ThreadPoolExecutor(1) as alone:
-        alone.submit(syscalls.unshare, syscalls.CLONE_NEWNET).result()
+        alone.submit(os.unshare, os.CLONE_NEWNET).result()
         alone.submit(work).result()
 
 

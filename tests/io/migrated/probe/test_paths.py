@@ -19,7 +19,7 @@ HOLDER = """
 import mmap, os, sys
 from omlab import kernel
 source, point = sys.argv[1:3]
-kernel.unshare(kernel.CLONE_NEWNS)
+os.unshare(os.CLONE_NEWNS)
 kernel.mount("none", "/", flags=kernel.MS_REC | kernel.MS_PRIVATE)
 kernel.mount(source, point, flags=kernel.MS_BIND)
 os.chdir(point)

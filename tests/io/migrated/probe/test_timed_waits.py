@@ -1,7 +1,5 @@
 """The remaining timeout of a sleeping thread is read correctly."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

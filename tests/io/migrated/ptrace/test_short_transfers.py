@@ -1,7 +1,5 @@
 """A program that is frozen in the middle of long transfers never sees a short count."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """The ends of a relay that read and write pipes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

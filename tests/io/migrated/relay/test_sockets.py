@@ -1,7 +1,5 @@
 """The two ends of a relay that carries a unix socket, joined without a network between them."""
 
-from __future__ import annotations
-
 import array
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """CPU time accounts in real processes, without a move.  tests/conformance/programs/usage.py tests them with moves."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A process's deleted files are reopened through the process that holds them, and its memfds are recreated."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess
@@ -19,6 +17,7 @@ from migrated.probe.maps import SHARED_ANONYMOUS, Mapping
 from migrated.resources.files.held_files import HeldFiles
 from migrated.resources.files.injected_files import InjectedFiles
 from migrated.resources.files.memfd import NewMemfds, read_memfds
+from omprotocol import linux_calls
 
 pytestmark = pytest.mark.root
 PROGRAM = """
@@ -57,7 +56,7 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
                 assert os.pread(deleted, 99, 0) == b"a deleted file"
                 assert os.fstat(memory).st_size == 1 << 30
                 assert os.pread(memory, 8, 1 << 29) == b"far away"
-                assert fcntl.fcntl(memory, fcntl.F_GET_SEALS) == fcntl.F_SEAL_SHRINK
+                assert fcntl.fcntl(memory, linux_calls.F_GET_SEALS) == linux_calls.F_SEAL_SHRINK
                 mappings, ours = files.mapped_files(state, root)
                 assert {os.pread(ours[one.name], 8, one.offset) for one in mappings if one.name in ours} == {
                     b"far away",

@@ -1,7 +1,5 @@
 """The network namespaces of a migrated process, on machines with fallback tunnel devices or without IPv6."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket
@@ -30,7 +28,7 @@ def in_new_namespace(action: Callable[[], object]) -> str:
     reader, writer = os.pipe()
     if (child := os.fork()) == 0:
         try:
-            syscalls.unshare(syscalls.CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
             os.write(writer, repr(action()).encode())
         except Exception as error:
             os.write(writer, repr(error).encode())

@@ -1,8 +1,7 @@
 """The ports that home chooses for a body, in a network namespace with only two ephemeral ports."""
 
-from __future__ import annotations
-
 import errno
+import os
 import select
 import socket
 import subprocess
@@ -13,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from migrated.core.ip_packets import TCP, UDP
-from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
 from migrated.resources.inet.user_sockets import free_port, start_connect
 
@@ -26,7 +24,7 @@ EVEN, ODD = 40000, 40001
 
 def with_two_ports(check: Callable[[], None]) -> None:
     def in_own_network() -> None:
-        syscalls.unshare(syscalls.CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=30)
         Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(f"{EVEN} {ODD}")
         check()

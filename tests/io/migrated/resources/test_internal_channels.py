@@ -1,7 +1,5 @@
 """Internal pipes and sockets are recreated with their unread data, which the originals keep."""
 
-from __future__ import annotations
-
 import array
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Semaphores that stay at home: the hooks in a process that is stopped anywhere, and the home shim's side."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

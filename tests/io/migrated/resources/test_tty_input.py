@@ -1,7 +1,5 @@
 """What home reads from a terminal for a process that is away."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import termios

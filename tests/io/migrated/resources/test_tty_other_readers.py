@@ -1,7 +1,5 @@
 """Finding other readers of a terminal, which the tmux server is for its client."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

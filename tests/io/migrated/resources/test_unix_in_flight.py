@@ -1,7 +1,5 @@
 """A process is refused while a descriptor that it has sent is in flight."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The survey of real processes: each reason to refuse a move is found, and no false one."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """A process with files that root is denied, as in an NFS home with root_squash."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The links of several jobs on one standing link."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

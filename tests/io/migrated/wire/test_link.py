@@ -1,7 +1,5 @@
 """A link over real TLS: order, backpressure, cancellation, the end, and a new connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The expected connection gets through, however many strangers have connected before it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

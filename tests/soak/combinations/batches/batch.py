@@ -1,7 +1,5 @@
 """One batch on its home node: a user's shell that starts the workers, and starts each again if it is killed."""
 
-from __future__ import annotations
-
 import dataclasses
 import shlex
 import signal

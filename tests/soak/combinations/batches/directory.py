@@ -1,7 +1,5 @@
 """Writes and reads the files of a batch, with their modes and attributes."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

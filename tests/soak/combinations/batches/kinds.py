@@ -4,8 +4,6 @@ A batch has one or two workers, "a" and "b".  A worker owns the files whose name
 lines of the shared file that do.  No other worker changes them, so each worker can be judged by itself.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType

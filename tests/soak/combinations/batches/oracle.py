@@ -1,7 +1,5 @@
 """Decides whether some undisturbed run of a batch, with the same kills, could have given what was seen.  Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise, takewhile
 from operator import eq

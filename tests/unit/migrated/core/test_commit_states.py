@@ -1,7 +1,5 @@
 """The commit protocol's table: which copy may run in each state, and how a fault is recovered from."""
 
-from __future__ import annotations
-
 import pytest
 
 from migrated.core.commit_states import FINAL, IllegalStep, Recovery, Runner, State, advance, fallback, recovery, runner

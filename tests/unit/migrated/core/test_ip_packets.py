@@ -1,7 +1,5 @@
 """Parsing, answering and building the IP packets between a body and its home."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """The lease as the guest shim and the home shim time it."""
 
-from __future__ import annotations
-
 from migrated.core.lease import GuestLease, HomeLease, LeaseAction, renew_after_s
 
 

@@ -1,7 +1,5 @@
 """File names survive MessagePack encoding whatever bytes they contain."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -1,7 +1,5 @@
 """Reasons stay readable, however many there are."""
 
-from __future__ import annotations
-
 import json
 import re
 

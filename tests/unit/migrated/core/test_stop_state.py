@@ -1,7 +1,5 @@
 """A deputy and its body stop and continue together."""
 
-from __future__ import annotations
-
 import signal
 
 from migrated.core.stop_state import StopState, is_superseded

@@ -1,7 +1,5 @@
 """A private uid is none that an account of the host has or may map."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The journal stores whole records, and reports the files that it cannot read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a dump has left in the process, and changed pages of files, leave the images; the rest stays as it was."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from migrated.core.page_runs import without

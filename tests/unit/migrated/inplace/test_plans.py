@@ -1,7 +1,5 @@
 """The pure parts of a restore in place: memory layout, descriptors, duplicate signals, malformed messages."""
 
-from __future__ import annotations
-
 import os
 import struct
 

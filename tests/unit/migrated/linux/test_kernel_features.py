@@ -1,7 +1,5 @@
 """The kernel's requirements are named one by one, and each optional feature can be switched off."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which file may take the place of another in a restored copy."""
 
-from __future__ import annotations
-
 import stat
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the relay terminal adds to a program's output is taken away again, and only that."""
 
-from __future__ import annotations
-
 import pytest
 
 from migrated.relay.termios import without_returns

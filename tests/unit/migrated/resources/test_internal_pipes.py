@@ -1,7 +1,5 @@
 """Internal pipes are matched with the deputy's in a restore in place."""
 
-from __future__ import annotations
-
 import os
 
 from migrated.inplace.fd_diff import plan_descriptors

@@ -1,7 +1,5 @@
 """The pure parts of file locks: ranges, the kernel's structures, images, and the locks that a return would lose."""
 
-from __future__ import annotations
-
 import itertools
 import os
 

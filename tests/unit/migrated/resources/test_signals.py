@@ -1,7 +1,5 @@
 """Which of a body's signals its deputy may send."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Images of any size arrive intact."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -45,6 +45,7 @@ from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
 from migrated.linux.syscalls import user_siginfo
 from migrated.probe.sched_attributes import Attributes
+from omprotocol import linux_calls
 from omprotocol.errors import MosixError
 from tests.support.standing_lab import AHEAD_S, CHILDREN, LIMIT_S, OWNER, Job, Standing, descriptor
 
@@ -203,7 +204,7 @@ def test_a_job_has_its_terminal_and_the_foreground(standing: Standing, ids: dict
 def test_a_job_does_not_run_before_go(standing: Standing) -> None:
     job = standing.start(standing.describe("/bin/touch", "ran"))
     assert isinstance(job.event(), JailReady)
-    with open(os.pidfd_open(job.placed.init_pid), "rb") as init:
+    with open(linux_calls.pidfd_open(job.placed.init_pid), "rb") as init:
         job.placed.kill()
         assert readable([init.fileno()], LIMIT_S)
     assert not (standing.directory / "ran").exists()
@@ -424,7 +425,7 @@ def test_the_jail_ends_with_its_supervisor(tmp_path: Path) -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as supervisor:
         assert supervisor.stdout is not None
         mid, body = supervisor.stdout.readline().split()
-        with open(os.pidfd_open(int(body)), "rb") as job:
+        with open(linux_calls.pidfd_open(int(body)), "rb") as job:
             supervisor.kill()
             has_ended = readable([job.fileno()], LIMIT_S)
             assert guest_cgroup.end(mid, LIMIT_S)
