@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from omprotocol import linux_calls
+from omprotocol.tls_socket import TlsSocket
 
 _CA_INFO = b"openmosix/ca/v1"
 _NOT_BEFORE = datetime.datetime(2000, 1, 1)
@@ -108,14 +109,13 @@ def peer_node(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> int:
 
 
 def _prepare(context: ssl.SSLContext, identity: Identity) -> None:
+    context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_STRICT
     context.set_ecdh_curve("prime256v1")  # a machine's own first choice may be P-384, at three times the CPU time
     context.load_verify_locations(cadata=identity.authority_pem)
-    fd = linux_calls.memfd_create(
-        "openmosix-leaf", linux_calls.MFD_CLOEXEC
-    )  # the ssl module takes a private key from a file only
+    fd = linux_calls.memfd_create("openmosix-leaf")  # the ssl module takes a private key from a file only
     try:
         os.write(fd, identity.certificate_pem + identity.private_key_pem)
         context.load_cert_chain(f"/proc/self/fd/{fd}")

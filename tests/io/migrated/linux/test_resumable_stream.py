@@ -41,6 +41,18 @@ def receive(stream, count):
     return bytes(room)
 
 
+def test_a_broken_connection_leaves_the_others_of_its_thread_alone():
+    (broken, peer), (healthy, other) = tls_pair(), tls_pair()
+    with broken, peer, healthy, other:
+        with socket.socket(fileno=os.dup(broken.fileno())) as plain:
+            plain.shutdown(socket.SHUT_RDWR)
+        with pytest.raises(OSError):
+            broken.sendall(b"lost")
+        healthy.settimeout(0)
+        with pytest.raises(ssl.SSLWantReadError):
+            healthy.recv(1)
+
+
 @pytest.mark.parametrize("noticed_by", ["send", "receive"])
 def test_a_write_that_was_delivered_in_part_is_completed_on_the_new_connection(noticed_by):
     first, second = tls_pair(), tls_pair()
