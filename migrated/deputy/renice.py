@@ -26,7 +26,6 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _LIMITS_TIMEOUT_S = scaled(1.0)
-_SIGN = 1 << 63
 
 
 class SettingsWatch:
@@ -140,13 +139,9 @@ def _set_limits(body: int, uid: int, gid: int, limits: Mapping[int, tuple[int, i
         if number == resource.RLIMIT_CORE and present[number][0] == NO_DUMP_LIMIT:
             continue  # see policies/core_dumps.py
         soft, hard = _within(wanted, present[number][1])
-        resource.prlimit(body, number, (_signed(soft), _signed(hard)))
+        resource.prlimit(body, number, (soft, hard))
     return 0
 
 
 def _within(limit: tuple[int, int], hard: int) -> tuple[int, int]:
     return min(limit[0], hard), min(limit[1], hard)
-
-
-def _signed(limit: int) -> int:
-    return limit if limit < _SIGN else resource.RLIM_INFINITY

@@ -32,6 +32,11 @@ CHILDREN = range(20000, 20100)
 AHEAD_S = 100_000
 
 
+def own_limits() -> list[tuple[int, ...]]:
+    """This process's resource limits, as a `ProgramStart` has them."""
+    return [tuple(-1 if one == resource.RLIM_INFINITY else one for one in resource.getrlimit(n)) for n in range(16)]
+
+
 def version_of(path: str | Path) -> FileVersion:
     status = os.stat(path)
     return FileVersion(os.fsencode(os.path.realpath(path)), status.st_size, status.st_mtime_ns)
@@ -82,7 +87,7 @@ class Standing:
             "program": version_of(command[0]),
             "descriptors": standard,
             "duplicates": {2: 1},
-            "rlimits": [resource.getrlimit(number) for number in range(16)],
+            "rlimits": own_limits(),
         }
         return ProgramStart(**fields | changes)
 

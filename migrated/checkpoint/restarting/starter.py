@@ -82,7 +82,7 @@ class _Inheritance:
         may_raise, own = syscalls.has_capability(syscalls.CAP_SYS_RESOURCE), read_rlimits(os.getpid())
         for number, limits in self._limits.items():
             soft, hard = (one if may_raise else min(one, own[number][1]) for one in limits)
-            resource.setrlimit(number, (_as_rlimit(soft), _as_rlimit(hard)))
+            resource.setrlimit(number, (soft, hard))
         set_own_credentials(self._rights)
         with contextlib.suppress(OSError):  # then no process here can use a keyring
             raw_syscall(_SYS_KEYCTL, _JOIN_SESSION_KEYRING, 0)  # or it would possess the daemon's
@@ -207,10 +207,6 @@ def _start_id_server(ids: list[int]) -> socket.socket:
             os._exit(0)
     theirs.close()
     return ours
-
-
-def _as_rlimit(value: int) -> int:
-    return value if value < 1 << 63 else resource.RLIM_INFINITY
 
 
 if __name__ == "__main__":

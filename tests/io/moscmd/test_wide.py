@@ -17,6 +17,7 @@ from moscmd.no_io_uring import install_library
 from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
 from tests.real.__main__ import install
 from tests.support.capabilities import require
+from tests.support.interpreter import PYTHON
 from tests.support.paths import CHECKOUT
 
 HOME = len(os.sched_getaffinity(0))
@@ -25,6 +26,7 @@ JOBS, BUILD_JOBS = 2 * CPUS, 2 * CPUS + 3
 USABLE = UsableProcessors(CPUS, HOME, [2], home_bytes=BUILD_JOBS << 29)
 BOUND = f"taskset -c {min(os.sched_getaffinity(0))}"
 INSTALLS = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1200)]
+NPM_INSTALL = "env", "NODE_DISABLE_COMPILE_CACHE=1", "npm", "install", "--no-audit"  # the cache would stay in TMPDIR
 
 
 @pytest.fixture
@@ -58,7 +60,7 @@ def installing(test):
 def path_with_pypi_tools():
     venv = CHECKOUT / "build" / "wide-venv"
     if not (venv / "bin" / "django-admin").exists():
-        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+        subprocess.run([PYTHON, "-m", "venv", venv], check=True)  # pylint -j fails in Python 3.15
         tools = "joblib", "numpy", "threadpoolctl", "snakemake", "numba", "numexpr", "pyarrow", "distributed", "meson"
         tools += "black", "flake8", "pylint", "multiprocess", "pytest-cov", "tox", "django", "mypy"
         subprocess.run([venv / "bin" / "pip", "install", "-q", *tools], check=True)
@@ -261,7 +263,7 @@ def test_jest_starts_a_worker_for_each_processor_unless_it_is_told_otherwise(wid
     if not shutil.which("npm"):
         install(["npm"])
     (tmp_path / "package.json").write_text('{"scripts": {"test": "jest --showConfig"}}')
-    subprocess.run(["npm", "install", "--no-audit", "jest@30"], cwd=tmp_path, check=True)
+    subprocess.run([*NPM_INSTALL, "jest@30"], cwd=tmp_path, check=True)
     commands = "npm test; node_modules/.bin/jest --showConfig; npm test -- -w 3"
     script = f"({commands}) | grep maxWorkers | tr -cd '0-9\n'; node -p 'os.availableParallelism()'"
     assert wide(script, npm_config_update_notifier="false") == [CPUS, CPUS, 3, HOME]
@@ -273,7 +275,7 @@ def test_vitest_starts_a_process_for_each_processor(wide, tmp_path, version):
     if not shutil.which("npm"):
         install(["npm"])
     (tmp_path / "package.json").write_text('{"scripts": {"test": "vitest run --globals"}}')
-    subprocess.run(["npm", "install", "--no-audit", f"vitest@{version}"], cwd=tmp_path, check=True)
+    subprocess.run([*NPM_INSTALL, f"vitest@{version}"], cwd=tmp_path, check=True)
     note = 'test("t", () => require("fs").writeFileSync("slots/" + process.env.VITEST_POOL_ID, ""))'
     for number in range(CPUS + 1):
         (tmp_path / f"{number}.test.js").write_text(note)
@@ -304,10 +306,12 @@ def test_only_launchers_pass_the_start_up_file_of_node_on(wide, tmp_path):
 POOLS = """
 import concurrent.futures as futures, multiprocessing, multiprocessing.pool, os
 import library
-with multiprocessing.Pool() as pool, futures.ProcessPoolExecutor() as executor:
-    print(len(multiprocessing.active_children()), executor._max_workers, os.cpu_count(), multiprocessing.cpu_count())
-with multiprocessing.pool.ThreadPool() as threads:
-    print(threads._processes, futures.ThreadPoolExecutor()._max_workers, *library.COUNTS)
+if __name__ == "__main__":
+    with multiprocessing.Pool() as pool, futures.ProcessPoolExecutor() as executor:
+        workers = len(multiprocessing.active_children())
+        print(workers, executor._max_workers, os.cpu_count(), multiprocessing.cpu_count())
+    with multiprocessing.pool.ThreadPool() as threads:
+        print(threads._processes, futures.ThreadPoolExecutor()._max_workers, *library.COUNTS)
 """
 
 

@@ -143,8 +143,9 @@ def test_in_the_background_it_leaves_the_terminal_alone_until_fg(tmp_path: Path)
         try:
             base = process.stdout.readline().split()[-1].partition("?")[0]
             assert process.stdout.readline().startswith("Press Enter")
-            with pytest.raises(urllib.error.HTTPError, match="401"):
+            with pytest.raises(urllib.error.HTTPError, match="401") as refused:
                 urllib.request.urlopen(f"{base}api/runs", timeout=WAIT_S)
+            refused.value.close()
             gate.write_text("\n")
             assert process.stdout.readline().startswith(f"{base}?token=")
         finally:

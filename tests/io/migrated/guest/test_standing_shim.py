@@ -6,7 +6,6 @@ import fcntl
 import itertools
 import json
 import os
-import resource
 import secrets
 import signal
 import sys
@@ -61,7 +60,7 @@ from migrated.wire.standing_offer import StandingSpec
 from migrated.wire.tls_streams import dial
 from omprotocol.certificates import Identity
 from tests.support.mfs_processes import fork_server
-from tests.support.standing_lab import CHILDREN, LIMIT_S, OWNER, descriptor, version_of
+from tests.support.standing_lab import CHILDREN, LIMIT_S, OWNER, descriptor, own_limits, version_of
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 IDENTITY = Identity.create(bytes(32), 1)
@@ -124,7 +123,7 @@ class Home:
             "program": version_of(command[0]),
             "descriptors": [descriptor(0, "pipe", os.O_RDONLY), descriptor(1, "pipe"), descriptor(2, "pipe")],
             "duplicates": {2: 1},
-            "rlimits": [resource.getrlimit(one) for one in range(16)],
+            "rlimits": own_limits(),
         }
         program, body = ProgramStart(**fields | changes), enclose(prepare or Prepare({}, PIPES))
         more = {"relayed": {0: INPUT, 1: OUTPUT}, **dict(order)}

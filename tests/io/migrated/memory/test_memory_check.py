@@ -3,7 +3,6 @@
 import errno
 import os
 import subprocess
-import sys
 from contextlib import contextmanager
 
 import pytest
@@ -13,6 +12,7 @@ from migrated.memory.direct_reads import DirectReads
 from migrated.probe.other_holders import is_held_elsewhere
 from migrated.probe.status import children, read_syscall
 from migrated.survey.check import survey
+from tests.support.interpreter import PYTHON
 from tests.support.mfs_lab import eventually
 
 pytestmark = pytest.mark.root
@@ -46,7 +46,7 @@ TABLE = "table = mmap.mmap(-1, 100 << 20, mmap.MAP_PRIVATE | mmap.MAP_POPULATE);
 def program(text):
     """Yield the PID of a program that has run `text`, or None if this machine lacks one of its system calls."""
     code = f"{PRELUDE}\n{text}\nprint(flush=True)\nos.read(0, 1)\nwhile libc.wait(None) > 0: pass"
-    with subprocess.Popen([sys.executable, "-S", "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen([PYTHON, "-S", "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         is_ready = process.stdout.readline() == b"\n"
         assert is_ready or process.wait() in (errno.ENOSYS, errno.ENOSPC)
         yield process.pid if is_ready else None

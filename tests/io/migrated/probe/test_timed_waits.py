@@ -137,12 +137,10 @@ while True:
 
 def test_a_later_wait_with_the_same_registers_keeps_its_own_timeout() -> None:
     code = """
-import ctypes, sys
-libc, time = ctypes.CDLL(None), (ctypes.c_long * 2)(100, 0)
+import ctypes, os
 events = (ctypes.c_int * 2)(0, 1)
-for milliseconds in 100_000, 50_000:
-    libc.poll(events, 1, milliseconds)
-    sys.stdin.buffer.raw.read(1)
+waits = map(ctypes.CDLL(None).poll, [events] * 2, [1, 1], [100_000, 50_000])
+list(zip(waits, map(os.read, [0, 0], [1, 1])))  # no bytecode between them, which could change the depth of the stack
 """
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:
         try:

@@ -3,7 +3,6 @@
 import fcntl
 import os
 import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from migrated.resources.files.held_files import HeldFiles
 from migrated.resources.files.injected_files import InjectedFiles
 from migrated.resources.files.memfd import NewMemfds, read_memfds
 from omprotocol import linux_calls
+from tests.support.interpreter import PYTHON
 
 pytestmark = pytest.mark.root
 PROGRAM = """
@@ -36,7 +36,7 @@ os.read(0, 1)
 
 
 def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", PROGRAM, str(tmp_path / "doomed")]
+    command = [PYTHON, "-c", PROGRAM, str(tmp_path / "doomed")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         assert process.stdout.read(1) == b"x"

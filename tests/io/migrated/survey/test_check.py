@@ -6,7 +6,6 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from migrated.probe.sockets.unix_diag import UnixSocket, parse_socket, unix_sock
 from migrated.probe.status import children
 from migrated.survey.check import survey
 from migrated.survey.transient_states import may_compare_files
+from tests.support.interpreter import PYTHON
 from tests.support.mfs_lab import eventually
 
 FORK = "import signal\nchild = os.fork()\nif child == 0: signal.pause()\n"
@@ -25,11 +25,11 @@ END_OF_CHILD = "os.kill(child, 9); os.wait()"
 
 
 @contextlib.contextmanager
-def program(text: str, *prefix: str, pass_fds: tuple[int, ...] = (), at_end: str = "") -> Iterator[int]:
+def program(text, *prefix, pass_fds=(), at_end="", python=PYTHON):
     """Yield the PID of a Python program that has run `text` and waits.  It runs `at_end` before it exits."""
     code = f"import os, socket\n{text}\nprint(flush=True)\ninput()\n{at_end}"
     with subprocess.Popen(
-        [*prefix, sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=pass_fds
+        [*prefix, python, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=pass_fds
     ) as process:
         assert process.stdin is not None
         assert process.stdout is not None
@@ -166,10 +166,12 @@ def test_the_terminal_of_a_session_stays_with_it() -> None:
 
 @pytest.mark.parametrize(("shared", "reasons"), [("Lock()", []), ("Value('i')", ["monkey"])])
 @pytest.mark.root
-def test_a_worker_may_share_semaphores_but_no_other_memory(shared: str, reasons: list[str]) -> None:
-    with program(f"import multiprocessing\nshared = multiprocessing.{shared}\n" + FORK, at_end=END_OF_CHILD) as pid:
+@pytest.mark.parametrize("python", [PYTHON, sys.executable], ids=["system", "latest"])
+def test_a_worker_may_share_semaphores_but_no_other_memory(shared: str, reasons: list[str], python: str) -> None:
+    text = f"import multiprocessing\nshared = multiprocessing.{shared}\n" + FORK
+    with program(text, at_end=END_OF_CHILD, python=python) as pid:
         assert survey(pid).reasons == []
-        assert survey(children(pid)[0]).reasons == reasons
+        assert survey(children(pid)[-1]).reasons == reasons  # since Python 3.14, the first child tracks semaphores
 
 
 def test_system_v_memory_keeps_a_process_at_home() -> None:

@@ -47,10 +47,11 @@ from migrated.linux.syscalls import user_siginfo
 from migrated.probe.sched_attributes import Attributes
 from omprotocol import linux_calls
 from omprotocol.errors import MosixError
-from tests.support.standing_lab import AHEAD_S, CHILDREN, LIMIT_S, OWNER, Job, Standing, descriptor
+from tests.support import interpreter
+from tests.support.standing_lab import AHEAD_S, CHILDREN, LIMIT_S, OWNER, Job, Standing, descriptor, own_limits
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
-PYTHON = os.path.realpath(sys.executable)
+PYTHON = os.path.realpath(interpreter.PYTHON)
 IDS = "read pid _ _ ppid pgid sid _ </proc/self/stat; echo $pid $ppid $pgid $sid"
 
 
@@ -109,7 +110,7 @@ def test_jobs_whose_group_is_outside_share_none(standing: Standing) -> None:
 
 
 def test_a_job_has_the_state_of_home(standing: Standing) -> None:
-    limits = [resource.getrlimit(number) for number in range(16)]
+    limits = own_limits()
     limits[resource.RLIMIT_NOFILE] = 77, 99
     attributes = Attributes(policy=os.SCHED_BATCH, oom_score_adj=300, personality=0x40000)
     job = standing.start(
