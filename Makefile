@@ -10,6 +10,8 @@ PYTEST_ARGS ?=
 WORKERS ?= 3
 FORMATS ?= deb rpm archive
 MOVES ?= 2000
+# atheris has no build for Python 3.15.
+FUZZ_PYTHON ?= python3.14
 MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/acceptance/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
@@ -76,8 +78,10 @@ stress: setup-lab ## programs that make calls and take signals without pause, mo
 	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/moves/test_restless_programs.py $(PYTEST_ARGS)
 
 fuzz: setup-venv ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
-	@$(BIN)/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.0.0
-	$(BIN)/python -m tests.fuzz $(ARGS)
+	@$(FUZZ_PYTHON) -m venv .fuzz/venv
+	@.fuzz/venv/bin/pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: -r requirements.lock
+	@.fuzz/venv/bin/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.1.0
+	.fuzz/venv/bin/python -m tests.fuzz $(ARGS)
 
 demo: setup-lab ## a build and six jobs on three virtual nodes; about three minutes (root)
 	$(BIN)/python -m omlab.demo
@@ -113,14 +117,14 @@ dist-check: setup-lab ## install, use, upgrade and remove the files of `make dis
 	@sh setup/vm.sh
 	$(BIN)/pytest -o python_files='scenario_*.py' -o timeout=3600 -v tests/bundle $(PYTEST_ARGS)
 
-deb: setup ## a Debian package for this release's Python, in dist (root or fakeroot, dpkg-dev)
+deb: setup ## a Debian package for this checkout's Python, in dist (root or fakeroot, dpkg-dev)
 	@rm -f dist/openmosix_*.deb  # so that this pattern names the new package alone
 	@sh packaging/deb/build.sh dist
 
 deb-check: deb ## install, start, stop and purge that package in a virtual node (root)
 	@sh packaging/deb/check.sh dist/*.deb
 
-rpm: setup ## an RPM package for this system's Python, in dist (rpmbuild)
+rpm: setup ## an RPM package for this checkout's Python, in dist (rpmbuild)
 	@sh packaging/rpm/build.sh dist
 
 clean: ## remove caches and build results, not .venv, .criu, .vm and .fuzz

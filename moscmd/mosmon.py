@@ -15,6 +15,7 @@ lazy import curses
 from moscmd.command import CommandParser, print_json, run
 from moscmd.mosmon_chart import ChartOptions, chart, per_screen, scrolled
 from moscmd.node_argument import node_number
+from moscmd.screen import show
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
@@ -101,11 +102,7 @@ def _mosmon(arguments: Sequence[str]) -> int:
         return 0
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise MosixError("no-terminal", "this needs a terminal; use --once for text or --once --json", EXIT_USAGE)
-    os.environ.setdefault("ESCDELAY", "25")
-    try:
-        return curses.wrapper(lambda screen: _Screen(screen, view, table).loop())
-    except curses.error as error:
-        raise MosixError("terminal", f"this terminal cannot show it: {error}", EXIT_USAGE) from None
+    return show(lambda screen: _Screen(screen, view, table).loop())
 
 
 def _size() -> tuple[int, int]:

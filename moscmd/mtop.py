@@ -19,6 +19,7 @@ from moscmd.node_argument import node_number
 from moscmd.process_places import Places, ask_places
 from moscmd.process_table import SORTS, Process, ProcessReader
 from moscmd.processor_use import ProcessorUse
+from moscmd.screen import show
 from omprotocol.at_home import require_home
 from omprotocol.control import request
 from omprotocol.durations import in_seconds
@@ -103,13 +104,9 @@ def _mtop(arguments: Sequence[str]) -> int:
         return _batch(table, choice, options.command_line, 1 if options.once else options.iterations, options.delay)
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise MosixError("no-terminal", "this needs a terminal; use --once for text or --json", EXIT_USAGE)
-    os.environ.setdefault("ESCDELAY", "25")
-    try:
-        return curses.wrapper(
-            lambda screen: _Screen(screen, table, choice, options.delay, options.command_line).loop(options.iterations)
-        )
-    except curses.error as error:
-        raise MosixError("terminal", f"this terminal cannot show it: {error}", EXIT_USAGE) from None
+    return show(
+        lambda screen: _Screen(screen, table, choice, options.delay, options.command_line).loop(options.iterations)
+    )
 
 
 def _state(places: Places) -> str:

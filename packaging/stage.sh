@@ -3,8 +3,7 @@
 set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)
 stage=$1
-# A package depends on the system's interpreter, whichever the checkout uses.
-PYTHON="" sh "$root/setup/install.sh" install /usr "$stage"
+sh "$root/setup/install.sh" install /usr "$stage"
 library=$stage/usr/lib/openmosix
 rm -f "$library"/venv/bin/*ctivate*
 # These belong to libraries, not to us.

@@ -8,11 +8,11 @@
 # old one and renamed into place; a failed build leaves the old one as it was.
 set -eu
 umask 022
+unset PYTHONPATH # pip would take the packages there for installed
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/.." && pwd)
 . "$here/say.sh"
 . "$here/commands.sh"
-. "$here/venv.sh"
 . "$here/daemon.sh"
 . "$here/boot.sh"
 
@@ -43,8 +43,7 @@ install_file() { # MODE SOURCE TARGET
 }
 
 build_library() {
-    python=$(find_python)
-    "$python" -m venv --without-pip "$new/venv"
+    "$(readlink -f "$root/.venv/bin/python")" -m venv --without-pip "$new/venv"
     log=$new/log
     # Only what runs: pip and the tools for tests stay in the checkout.
     set -- "$root/.venv/bin/python" -m pip --disable-pip-version-check

@@ -11,11 +11,11 @@ jobs:
   build:
     name: make dist
     runs-on: ubuntu-24.04
-    container: debian:12 # its glibc is the oldest that the files run with
+    container: python:3.15-slim-bookworm # Debian 12, whose glibc is the oldest that the files run with
     timeout-minutes: 30
     steps:
       # The files contain this system's Python and libraries, so it needs its security updates.
-      - run: apt-get update && apt-get upgrade -y && apt-get install -y ca-certificates git make python3-venv
+      - run: apt-get update && apt-get upgrade -y && apt-get install -y ca-certificates git make
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the version comes from the history

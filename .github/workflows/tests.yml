@@ -14,6 +14,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the tests run earlier releases
+      - uses: actions/setup-python@v6 # as in .python-version
       - run: make lint test
 
   privileged:
@@ -24,7 +25,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v6
       # git reads the history only for the owner of a clone. The keyring is for a C library that comes from Debian.
       - run: sudo cp -r "$GITHUB_WORKSPACE" /opt/openmosix
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
-      - run: sudo /opt/openmosix/.ci/run
+      - run: sudo PYTHON="$(command -v python3)" /opt/openmosix/.ci/run

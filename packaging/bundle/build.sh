@@ -9,7 +9,7 @@ root=$(cd "$here/../.." && pwd)
 . "$root/setup/packages.sh"
 LIMIT_MB=50
 
-[ "$(package_manager)" = apt-get ] || fail "'make dist' takes Python and its libraries from Debian's packages" \
+[ "$(package_manager)" = apt-get ] || fail "'make dist' takes its shared libraries from Debian's packages" \
     "run it on Debian 12, for which a container is enough; or use 'make install' or 'make rpm' here"
 install_missing "packing" "/usr/bin/patchelf=patchelf /usr/bin/rpmbuild=rpm /usr/bin/strip=binutils /usr/bin/xz=xz-utils"
 output=$1

@@ -1,16 +1,23 @@
 #!/bin/sh
 # Makes a staged tree self-contained: embed.sh DIRECTORY (its usr/lib/openmosix).
 #
-# It adds this machine's Python, and the shared libraries of Python and CRIU. They are found by paths in the programs
+# It adds the checkout's Python, and the shared libraries of Python and CRIU. They are found by paths in the programs
 # themselves, and not by variables, which a job would inherit.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
+. "$here/../../setup/say.sh"
 cd "$1"
 interpreter=$(readlink -f venv/bin/python)
 name=$(basename "$interpreter")
 modules=python/lib/$name
+original=$("$interpreter" -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')
+# A portable Python's OpenSSL loads its settings from where that Python was installed, also on the other machines.
+case $interpreter in
+/usr/* | /opt/*) ;;
+*) fail "$interpreter is in a place that a user of another machine may own" "install Python below /usr or /opt" ;;
+esac
 # Every system has these, and its modules for the name service need its own versions.
-OF_THE_SYSTEM='/lib(c|m|dl|rt|pthread|gcc_s|stdc\+\+)\.so'
+OF_THE_SYSTEM='/lib(c|m|dl|rt|pthread|util|gcc_s|stdc\+\+)\.so'
 
 # copy_libraries DIRECTORY FILE...: those that the files need. Prints the originals.
 copy_libraries() {
@@ -22,14 +29,18 @@ copy_libraries() {
     done
 }
 
-install -D "$interpreter" python/python3
+install -D --strip "$interpreter" python/python3
 mkdir -p "$modules"
-# The two packages, because others add to their directory. Unused modules would bring more libraries with them.
-dpkg-query --listfiles "lib$name-minimal" "lib$name-stdlib" | sed -n "s|^/usr/lib/$name/||p" | sort -u |
-    grep -Ev '^(test|pydoc_data|sitecustomize|EXTERNALLY|lib-dynload/(_test|_?xx|_ctypes_test|_crypt|_dbm|nis|readline))' |
-    tar -C "/usr/lib/$name" -c --no-recursion -T - | tar -C "$modules" -x
+# Unused modules would bring more libraries with them.
+(cd "$original" && find . ! -type d -printf '%P\n') |
+    grep -Ev '__pycache__|^(test|idlelib|tkinter|turtle|ensurepip|pydoc_data|site-packages|sitecustomize|config-|EXTERNALLY)' |
+    grep -Ev '^lib-dynload/(_test|_?xx|_ctypes_test|_curses_panel|_g?dbm|_tkinter|_uuid|readline)' |
+    tar -C "$original" -ch -T - | tar -C "$modules" -x --no-same-owner
 
-of_python=$(copy_libraries python/lib python/python3 "$modules"/lib-dynload/*.so)
+# The originals, because they may find their libraries by a relative path.
+of_python=$(copy_libraries python/lib "$interpreter" $(ls "$modules/lib-dynload" | sed "s|^|$original/lib-dynload/|"))
+strip --strip-unneeded python/lib/*.so* "$modules"/lib-dynload/*.so
+chmod -R go=rX python
 of_criu=$(copy_libraries criu/lib criu/bin/criu criu/lib/libcriu.so.2)
 # Unlike DT_RUNPATH, DT_RPATH also holds for indirect dependencies, and comes before a user's LD_LIBRARY_PATH.
 patchelf --force-rpath --set-rpath '$ORIGIN/lib' python/python3
@@ -42,4 +53,4 @@ echo "include-system-site-packages = false" >venv/pyvenv.cfg
 "$interpreter" -I -m compileall -q --invalidation-mode unchecked-hash -d "/usr/lib/openmosix/$modules" "$modules"
 
 # shellcheck disable=SC2086
-venv/bin/python -B "$here/parts.py" . "$interpreter" $of_python $of_criu
+venv/bin/python -B "$here/parts.py" . $of_python $of_criu

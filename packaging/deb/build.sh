@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the Debian package: build.sh [DIRECTORY for the result, default dist] [TREE]. Needs root or fakeroot, dpkg-dev.
-# TREE is the self-contained tree of `make dist`. Without it, the package uses the Python and libraries of this release.
+# TREE is the self-contained tree of `make dist`. Without it, the package uses the checkout's Python and this release's libraries.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -21,7 +21,9 @@ else
     printf 'Source: openmosix\n\nPackage: openmosix\nArchitecture: any\n' >"$work/debian/control"
     shared=$(cd "$work" && dpkg-shlibdeps -O --ignore-missing-info -e "$stage/usr/lib/openmosix/criu/bin/criu" \
         -e "$stage/usr/lib/openmosix/criu/lib/libcriu.so.2" 2>/dev/null | sed -n 's/^shlibs:Depends=//p')
-    depends=$(basename "$stage"/usr/lib/openmosix/venv/lib/python3.*)${shared:+, $shared}
+    depends=$shared
+    python=$(readlink -f "$root/.venv/bin/python")
+    if [ "${python%/*}" = /usr/bin ]; then depends="${python##*/}, $depends"; fi
 fi
 
 documents=$stage/usr/share/doc/openmosix

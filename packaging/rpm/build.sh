@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the RPM package: build.sh [DIRECTORY for the result, default dist] [TREE].
-# TREE is the self-contained tree of `make dist`. Without it, the package uses the Python and libraries of this system.
+# TREE is the self-contained tree of `make dist`. Without it, the package uses the checkout's Python and this system's libraries.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -21,7 +21,9 @@ else
     criu=$stage/usr/lib/openmosix/criu
     headers=$(objdump -p "$criu/bin/criu" "$criu/lib/libcriu.so.2")
     libraries=$(echo "$headers" | awk '$1 == "NEEDED" && !seen[$2]++ { printf "%s()(64bit) ", $2 }')
-    requires="$(basename "$stage"/usr/lib/openmosix/venv/lib/python3.*) $libraries"
+    requires=$libraries
+    python=$(readlink -f "$root/.venv/bin/python")
+    if [ "${python%/*}" = /usr/bin ]; then requires="${python##*/} $requires"; fi
 fi
 rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $output" --define "stage $stage" \
     --define "om_version $version" --define "om_daemon_sh $root/setup/daemon.sh" \

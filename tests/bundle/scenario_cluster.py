@@ -104,7 +104,7 @@ def test_the_view_its_history_and_the_monitor_work(pair: list[System]) -> None:
 
 def test_every_part_has_a_version_and_a_licence(pair: list[System]) -> None:
     rows = [re.split("  +", line) for line in pair[1].user(f"sed 1,/^NAME/d {LIBRARY}/PARTS").splitlines()]
-    assert {"criu", "python3.11", "openssl", "uvloop", "libuv", "zstd"} <= {name for name, *_ in rows}
+    assert {"criu", "python", "openssl", "uvloop", "libuv", "libzstd"} <= {name for name, *_ in rows}
     assert ("openssl", "in cryptography") in {(name, origin) for name, _, origin, _ in rows}
     assert not [name for name, version, _, licence in rows if not version[0].isdigit() or licence.startswith("see ")]
 

@@ -48,7 +48,7 @@ def test_the_deb_replaces_the_packages_of_both_debian_releases() -> None:
         for upgraded, other in (pair, pair[::-1]):
             with upgrading(upgraded, other):
                 upgraded.apt_install(built("*.deb"))
-            assert upgraded.root("dpkg --verify openmosix; ls /usr/lib/openmosix/venv/lib") == "python3.11"
+            assert upgraded.root("dpkg --verify openmosix; ls /usr/lib/openmosix/venv/lib") == "python3.15"
 
 
 def test_the_rpm_and_the_archive_are_installed_replaced_and_removed() -> None:

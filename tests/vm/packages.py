@@ -3,6 +3,7 @@
 import os
 import platform
 import shutil
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,16 +11,18 @@ from tests.support.releases import PREVIOUS_RELEASE
 from tests.vm.cache import CACHE, CHECKOUT, cached, call, digest, locked, prune, remove
 from tests.vm.debian import SUITES, in_chroot, tree
 
-"""The commit of the last release, from which an upgrade must work."""
 # Left out, so that work on these does not build a new package.
 _NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/dev/vm-tests.md")
 # What the chroot needs to reach the mirrors as this machine does.
 _NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
+# Debian 12 and 13 have no Python that is new enough, so the chroot and the archive of `make install` get this one.
+_PYTHON = Path(sys.executable).resolve()
 # Each leaves one file or directory in dist.
-_MAKE_DIST = "make dist; mv dist release; mkdir dist; mv release dist"
+_MAKE_DIST = f"make dist PYTHON={_PYTHON}; mv dist release; mkdir dist; mv release dist"
 _MAKE_DEB = "DPKG_DEB_COMPRESSOR_TYPE=none make deb"
-_MAKE_INSTALL = """
-    make install DESTDIR="$PWD/staged"
+_MAKE_INSTALL = f"""
+    make install PYTHON={_PYTHON} DESTDIR="$PWD/staged"
+    cp -a --parents {sys.base_prefix} staged
     mkdir dist
     cd staged
     find . ! -type d | tar -cf ../dist/installed.tar -T -
@@ -89,6 +92,10 @@ def _build(release: int, name: str, export: Callable[[Path], None], script: str,
             copy = builder / "upper" / file.relative_to("/")
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(file, copy)
+        python = builder / "upper" / Path(sys.base_prefix).relative_to("/")
+        if not (python / "bin" / _PYTHON.name).exists():
+            assert sys.base_prefix != "/usr", "the chroot needs a portable Python: make PYTHON=FILE"
+            shutil.copytree(sys.base_prefix, python, symlinks=True, dirs_exist_ok=True)
         layers = f"lowerdir={lower},upperdir={builder}/upper,workdir={builder}/work"
         in_chroot(["-t", "overlay", "-o", layers, "overlay"], f"cd /media/{name}\n{script}", source.parent)
         (built,) = (source / "dist").iterdir()

@@ -44,8 +44,8 @@ def assert_is_complete(machine: Machine, prefix: str) -> None:
     machine.user(f"""
         test -s {prefix}/share/doc/openmosix/docs/tutorial.md
         make -n -C {prefix}/share/openmosix/examples
-        {prefix}/lib/openmosix/venv/bin/python -c 'from backports import zstd; zstd.compress(b"page")'
-        grep backports.zstd {prefix}/lib/openmosix/PARTS
+        {prefix}/lib/openmosix/venv/bin/python -c 'from compression import zstd; zstd.compress(b"page")'
+        grep libzstd {prefix}/lib/openmosix/PARTS
     """)
 
 
