@@ -8,6 +8,8 @@ only read these pages and keep sharing them with the zygote.
 import asyncio
 import contextlib
 import os
+import sys
+import types
 
 import msgspec
 
@@ -30,6 +32,7 @@ from omprotocol.errors import MosixError
 from omprotocol.known_programs import profile_of
 
 _MADV_COLLAPSE = 25
+_UNUSED_LAZY_IMPORTS = ("site", "concurrent.futures")  # those of these modules would bring multiprocessing
 _ROUNDS = 20
 """The interpreter specializes code after it has run eight times."""
 
@@ -52,6 +55,7 @@ def warm_up() -> None:
     for _ in range(_ROUNDS):
         survey(os.getpid())
     asyncio.run(_exercise_link())
+    _resolve_lazy_imports()
 
 
 def use_huge_pages() -> None:
@@ -62,6 +66,17 @@ def use_huge_pages() -> None:
     for one in read_layout(os.getpid()):
         if one.flags == "rw-p" and one.name in ("", "[heap]"):
             libc.madvise(one.start, one.end - one.start, _MADV_COLLAPSE)
+
+
+def _resolve_lazy_imports() -> None:
+    """Load what the standard library has put off, as for `Path.glob`.  A shim may by then be in a job's file system."""
+    seen = set(_UNUSED_LAZY_IMPORTS)
+    while names := sys.modules.keys() - seen:
+        seen |= names
+        for name in names:
+            for value in list(getattr(sys.modules[name], "__dict__", {}).values()):
+                if type(value) is types.LazyImportType:
+                    value.resolve()
 
 
 def _resolve_annotations(base: type[msgspec.Struct]) -> None:
