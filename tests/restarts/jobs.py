@@ -80,7 +80,7 @@ JOBS = (
     *_also_away(_python("fork", "a `Pool` by fork")),
     *_also_away(_python("spawn", "a `Pool` by spawn")),
     *_also_away(_python("forkserver", "a `Pool` by forkserver")),
-    _python("executor", "Python 3.14's default `ProcessPoolExecutor`", tools=PYTHON),
+    _python("executor", "Python 3.15's default `ProcessPoolExecutor`", tools=PYTHON),
     *_also_away(_python("joblib", "joblib's default workers, with a shared array", tools=PYTHON)),
     _python("dask", "a `LocalCluster` with two worker processes", tools=PYTHON),
     _python("pytorch", "training, with two loader processes", tools=PYTORCH),

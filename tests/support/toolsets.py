@@ -33,12 +33,12 @@ class Toolset:
 
 PYTHON = Toolset(
     "python",
-    "python=3.14.8 pip=26.2.1",
-    pypi="distributed==2026.11.0 duckdb==2.0.1 ipykernel==7.4.0 nbconvert==7.18.0 numba==0.68.1 pandas==3.1.2 "
+    "python=3.15.1 pip=26.2.1",
+    pypi="distributed==2027.1.0 duckdb==2.0.1 ipykernel==7.4.0 nbconvert==7.18.0 numba==0.68.1 pandas==3.1.2 "
     "polars==2.2.0 pytest==9.2.0 pytest-xdist==3.9.0 scikit-learn==1.10.0 snakemake==9.27.2",
 )
 PYTORCH = Toolset("pytorch", "python=3.14.8 pytorch-cpu=2.10.0")
-NODE = Toolset("node", "nodejs=26.2.0", npm="jest@30.5.2")
+NODE = Toolset("node", "nodejs=26.10.0", npm="jest@30.5.2")
 JULIA = Toolset("julia", "julia=1.12.5")
 R = Toolset("r", "r-base=4.5.3 r-future=1.76.0")
 COMPILERS = Toolset("compilers", "gxx=16.2.0 clang=23.1.3 ccache=4.14 make=4.4.1 rust=1.96.0 go-nocgo=1.26.3")
