@@ -12,7 +12,7 @@ from tests.vm.cache import CHECKOUT
 from tests.vm.debian import tree
 
 LIBRARY = "/usr/lib/openmosix"
-OF_THE_SYSTEM = r"(ld-linux-x86-64|lib(c|m|dl|rt|pthread|gcc_s|stdc\+\+))\.so"
+OF_THE_SYSTEM = r"(ld-linux-x86-64|lib(c|m|dl|rt|pthread|util|gcc_s|stdc\+\+))\.so"
 
 
 @pytest.fixture(scope="module")

@@ -45,10 +45,15 @@ def test_the_deb_replaces_the_packages_of_both_debian_releases() -> None:
         for system, package in zip(pair, earlier, strict=True):
             system.apt_install(package)
         join(*pair)
-        for upgraded, other in (pair, pair[::-1]):
-            with upgrading(upgraded, other):
-                upgraded.apt_install(built("*.deb"))
-            assert upgraded.root("dpkg --verify openmosix; ls /usr/lib/openmosix/venv/lib") == "python3.15"
+        with upgrading(*pair):  # no job would leave between the two upgrades
+            for system in pair:
+                system.apt_install(built("*.deb"))
+                meet(*pair)
+                for home in pair:
+                    assert_counts_on(home)
+        for system in pair:
+            assert system.root("dpkg --verify openmosix; ls /usr/lib/openmosix/venv/lib") == "python3.15"
+            assert system.root(f"readlink {DAEMON}/exe") == "/usr/lib/openmosix/python/python3"
 
 
 def test_the_rpm_and_the_archive_are_installed_replaced_and_removed() -> None:
