@@ -22,7 +22,7 @@ from omlab.node_root import CHECKOUT
 from omprotocol.errors import MosixError
 from tests.corpus import results, runs
 from tests.corpus.entries import ENTRIES, Entry
-from tests.corpus.results import Result, Stored
+from tests.corpus.results import Result
 from tests.corpus.suites import verdicts
 from tests.corpus.suites.catalogue import SUITES, Suite
 from tests.corpus.suites.judge import SuiteJudge
@@ -65,7 +65,7 @@ def _suites(options: argparse.Namespace) -> int:
     return int(len(found) < len(suites) or not all(result.has_passed for result in found))
 
 
-def _results(
+def _results[Stored](
     options: argparse.Namespace, judge: Corpus | SuiteJudge, entries: list, kind: type[Stored]
 ) -> list[Stored]:
     """Run each entry or load its result, as the options say, and print its line when it is ready."""

@@ -22,7 +22,7 @@ _MAKE_DIST = f"make dist PYTHON={_PYTHON}; mv dist release; mkdir dist; mv relea
 _MAKE_DEB = "DPKG_DEB_COMPRESSOR_TYPE=none make deb"
 _MAKE_INSTALL = f"""
     make install PYTHON={_PYTHON} DESTDIR="$PWD/staged"
-    cp -a --parents {sys.base_prefix} staged
+    tar -C / -c .{sys.base_prefix} | tar -C staged -x
     mkdir dist
     cd staged
     find . ! -type d | tar -cf ../dist/installed.tar -T -
