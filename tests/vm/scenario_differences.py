@@ -36,7 +36,8 @@ def test_a_guest_is_not_swapped(pair: Pair) -> None:
         job.goes_on()
         own.goes_on()
         job.migrate(host.number)
-        host.run("echo 8G >/sys/fs/cgroup/memory.reclaim", user="root")  # all that it can, and then it fails
+        for group in ("user.slice", "openmosix.slice"):  # all that it can, and then it fails
+            host.run(f"cd /sys/fs/cgroup/{group}; cat memory.current >memory.reclaim", user="root")
         assert host.root(f"grep VmSwap /proc/{own.pid}/status").split()[1] != "0"
         assert host.root("cat /sys/fs/cgroup/openmosix.slice/memory.swap.current").strip() == "0"
         job.goes_on()
