@@ -25,6 +25,12 @@ POOL = f"python3 {PROGRAMS}/pool.py"
 LOGIND = "org.freedesktop.login1"
 LENT: dict[str, object] = {"lend": True, "owner_load": 64}
 """Only the keyboard counts, since the harness's own commands keep an emulated machine busy."""
+MORE_WORK = r"""
+for file in part?.c; do
+    seq 100 | sed "s/.*/int ${file%.c}_&(int n) { int s = 0; while (n--) s += n * n % &; return s; }/" >>$file
+done
+"""
+"""An emulated link has about 100 Mbit/s, which is rightly too slow for a compilation of a third of a second."""
 
 
 @pytest.fixture
@@ -50,12 +56,12 @@ def test_the_doctor_says_what_a_machine_cannot_do(office: Pair) -> None:
         findings = data(machine, f"doctor {machine.number % 3 + 1}")["findings"]
         print(*findings, sep="\n")
         failed = {one["check"] for one in findings if one["state"] != "ok"} - {"time-outs"}
-        assert failed == ({"users"} if machine.number == 2 else set())
+        assert failed == ({"users", "move"} if machine.number == 2 else set())
         texts = {one["check"]: one["text"] for one in findings}
         assert texts["home-folders"] == f"on / ({machine.spec.root})"
         assert ("Linux 6.7 helps" in texts["features"]) == (machine.spec.release == 12)
-        assert "there and back" in texts["move"]
-        assert ("takes only declared accounts; it refuses bob" in texts["users"]) == (machine.number == 2)
+        assert ("takes only declared accounts" if machine.number == 2 else "there and back") in texts["move"]
+        assert ("bob (uid 1000 is carol there)" in texts["users"]) == (machine.number == 2)
 
     office.each(examine)
 
@@ -63,7 +69,7 @@ def test_the_doctor_says_what_a_machine_cannot_do(office: Pair) -> None:
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_each_owners_build_spreads(office: Pair, node: int) -> None:
     home = list(office)[node - 1]
-    home.user(WRITE_PROJECT + "rm part??.c part[7-9].c")
+    home.user(WRITE_PROJECT + "rm part??.c part[7-9].c" + MORE_WORK)
     alone = home.user(BUILD.format(make="nomig make"), timeout=3 * PATIENCE_S)
 
     def spreads() -> bool:
