@@ -21,8 +21,7 @@ find_python() {
 
 set_up_venv() {
     # An environment keeps its interpreter until that is too old, or $PYTHON names another.
-    is_new_python .venv/bin/python || rm -rf .venv
-    if [ -n "${PYTHON:-}" ]; then
+    if [ -n "${PYTHON:-}" ] || ! is_new_python .venv/bin/python; then
         python=$(find_python)
         [ "$python" = "$(readlink -f .venv/bin/python)" ] || rm -rf .venv
     fi
