@@ -13,13 +13,14 @@ from pathlib import Path
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
 from tests.support.capabilities import CHECKOUT, missing_history
+from tests.support.interpreter import PYTHON
 
 PREVIOUS_RELEASE = "15d2a9a9"
 _PLACE = "/var/tmp/earlier-release"
 _PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer", "moscmd", "omcompat")  # as far as the release has them
 
 
-_PYTHON = Path("/usr/bin/python3").resolve()
+_PYTHON = Path(PYTHON).resolve()
 _LIBRARIES = CHECKOUT / f"build/libraries-{PREVIOUS_RELEASE}-{_PYTHON.name}"
 
 

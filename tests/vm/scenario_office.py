@@ -61,6 +61,7 @@ def test_the_doctor_says_what_a_machine_cannot_do(office: Pair) -> None:
         assert texts["home-folders"] == f"on / ({machine.spec.root})"
         assert ("Linux 6.7 helps" in texts["features"]) == (machine.spec.release == 12)
         assert ("takes only declared accounts" if machine.number == 2 else "there and back") in texts["move"]
+        assert ("takes only declared accounts; it refuses" in texts["users"]) == (machine.number == 2)
         assert ("bob (uid 1000 is carol there)" in texts["users"]) == (machine.number == 2)
 
     office.each(examine)
