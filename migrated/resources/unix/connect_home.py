@@ -22,7 +22,7 @@ from migrated.probe.sockets.state import copy_socket
 from migrated.probe.sockets.unix_diag import OPEN_FILE
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
-from migrated.relay.home_end import socket_of
+from migrated.relay.home_end import HomeRelay, socket_of
 from migrated.resources.interface.home import Home
 from migrated.resources.unix.home_sockets import HomeSockets
 from migrated.resources.unix.messages import ConnectReply, ConnectRequest
@@ -37,19 +37,22 @@ _FINAL_ERRORS: Final = (errno.ECONNREFUSED, errno.EPROTOTYPE)
 
 def connect_for_body(home: Home, sockets: HomeSockets, request: ConnectRequest, *, has_deputies: bool) -> None:
     """Answer the request, and start the relay of its connection.  Blocks for about a millisecond."""
-    sock, reply = None, ConnectReply(request.relay, None)
+    sock, own, reply = None, None, ConnectReply(request.relay, None)
     try:
         if request.type in (socket.SOCK_STREAM, socket.SOCK_SEQPACKET) and len(home.relays.relays) < _RELAYS_MAX:
             if LOOKUP_SOCKET.fullmatch(os.fsdecode(request.name)):
                 sock = _connect_as_user(home, request)
             elif has_deputies and _can_act_for(home, request):
-                with hurried(request.pid):
-                    sock = run_in_deputy(request.pid, home.deputies[request.pid], partial(_connect, request))
+                own = _own_listener(home, request)
+                if own is None or not (own.is_shared or own.source is None or home.relays.is_paused):
+                    with hurried(request.pid):
+                        sock = run_in_deputy(request.pid, home.deputies[request.pid], partial(_connect, request))
     except (OSError, MosixError, ValueError) as error:
         if isinstance(error, OSError) and error.errno in _FINAL_ERRORS:
             reply.error = error.errno
     if sock is not None:
         reply.error, reply.name, reply.peer = 0, os.fsencode(sock.getpeername()), peer_ids(sock)[1:]
+        reply.waiting = [] if own is None else sockets.accept_all(own)
     home.relays.post(reply)
     if sock is not None:
         sockets.add(request.relay, sock)
@@ -62,10 +65,7 @@ def _connect_as_user(home: Home, request: ConnectRequest) -> socket.socket:
 
 
 def _can_act_for(home: Home, request: ConnectRequest) -> bool:
-    """Whether the caller has a deputy that is free, has no more rights, and finds the same socket.
-
-    That must not be a listener of the tree, where the connection would arrive only after the call has returned.
-    """
+    """Whether the caller has a deputy that is free, has no more rights, and finds the same socket."""
     if request.pid not in home.deputies or len(request.name) > _NAME_BYTES:
         return False
     status = read_status(request.pid)
@@ -74,9 +74,17 @@ def _can_act_for(home: Home, request: ConnectRequest) -> bool:
     if request.name.startswith(b"\0"):
         return True
     with acting_as(home.user):
+        return os.stat(request.name).st_ino == request.inode
+
+
+def _own_listener(home: Home, request: ConnectRequest) -> HomeRelay | None:
+    """The tree's listener at this name, if any.  The connection must arrive there before the call returns."""
+    if request.name.startswith(b"\0"):  # such a listener never leaves home
+        return None
+    with acting_as(home.user):
         found = os.stat(request.name)
-    listeners = (relay.fd for relay in home.relays.of("unix") if relay.is_listener)
-    return found.st_ino == request.inode and not any(os.path.samestat(found, _file_of(fd)) for fd in listeners)
+    listeners = (relay for relay in home.relays.of("unix") if relay.is_listener)
+    return next((relay for relay in listeners if os.path.samestat(found, _file_of(relay.fd))), None)
 
 
 def _file_of(listener: int) -> os.stat_result:

@@ -156,6 +156,8 @@ class GuestUnix(GuestSide):
     def handle(self, message: Message) -> None:
         match message:
             case ConnectReply():
+                for incoming in message.waiting:
+                    self._namespace.listeners.call(incoming)
                 self._namespace.connects.replied(message)
             case PeerReply():
                 self._peers.replied(message)

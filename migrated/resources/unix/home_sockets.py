@@ -80,9 +80,13 @@ class HomeSockets:
         self._announce(relay)
 
     def _announce(self, relay: HomeRelay) -> None:
-        with socket_of(relay.fd) as sock:
-            name = os.fsencode(sock.getpeername())
-        self._table.post(IncomingUnixConnection(relay.number, relay.listener, peer_of(relay.fd), name))
+        self._table.post(_incoming(relay))
+
+    def accept_all(self, listener: HomeRelay) -> list[IncomingUnixConnection]:
+        """Empty the backlog of a listener that is not paused.  Returns all that the body has yet to accept there."""
+        assert listener.source is not None
+        listener.source.drain()
+        return [_incoming(one) for one in self._table.relays if one.is_waiting and one.listener == listener.number]
 
     def _keep(self, number: int, sock: socket.socket) -> HomeRelay:
         relay = HomeRelay(number, NEW_SOCKET, sock.detach())
@@ -98,6 +102,11 @@ class HomeSockets:
         self._attach_socket(relay)
         if relay.source is not None and not self._table.is_paused:
             relay.source.resume()
+
+
+def _incoming(relay: HomeRelay) -> IncomingUnixConnection:
+    with socket_of(relay.fd) as sock:
+        return IncomingUnixConnection(relay.number, relay.listener, peer_of(relay.fd), os.fsencode(sock.getpeername()))
 
 
 def _leads_to_nscd(relay: HomeRelay) -> bool:

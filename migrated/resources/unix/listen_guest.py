@@ -56,8 +56,11 @@ class GuestListeners:
     def call(self, incoming: IncomingUnixConnection) -> None:
         """Connect to the body's listener for a client at home.  A repeated announcement is ignored."""
         if incoming.relay not in self._connections:
-            self._connections[incoming.relay] = asyncio.create_task(
-                self._connect(incoming), name=f"call {incoming.relay}"
+            self._connections[incoming.relay] = asyncio.Task(
+                self._connect(incoming),
+                loop=asyncio.get_running_loop(),
+                name=f"call {incoming.relay}",
+                eager_start=True,  # the client may be the body, whose connect(2) is answered next
             )
 
     def collect_connections(self) -> None:

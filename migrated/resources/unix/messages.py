@@ -25,27 +25,6 @@ class ConnectRequest(Message, tag="ConnectRequest"):
     inode: int = 0
 
 
-class ConnectReply(Message, tag="ConnectReply"):
-    """From home: the answer to ConnectRequest.  `name`: that of the peer.  `peer`: its user and group.
-
-    `error`: 0, the errno of the call, or None if the process must come home to make it.
-    """
-
-    is_observable = True
-    delivery = Delivery.URGENT
-    relay: int
-    error: int | None
-    name: bytes = b""
-    peer: tuple[int, int] = (0, 0)
-
-
-class ConnectionAccepted(Message, tag="Answered"):
-    """From the host: the body has accepted an IncomingUnixConnection."""
-
-    is_observable = True
-    relay: int
-
-
 class IncomingUnixConnection(Message, tag="Incoming"):
     """From home: a client with the user and group `peer`, bound to `name`, has connected to the body's listener.
 
@@ -58,6 +37,29 @@ class IncomingUnixConnection(Message, tag="Incoming"):
     listener: int
     peer: tuple[int, int]
     name: bytes = b""
+
+
+class ConnectReply(Message, tag="ConnectReply"):
+    """From home: the answer to ConnectRequest.  `name`: that of the peer.  `peer`: its user and group.
+
+    `error`: 0, the errno of the call, or None if the process must come home to make it.
+    `waiting`: if the listener is the body's own, the connections that it must have when the call returns.
+    """
+
+    is_observable = True
+    delivery = Delivery.URGENT
+    relay: int
+    error: int | None
+    name: bytes = b""
+    peer: tuple[int, int] = (0, 0)
+    waiting: list[IncomingUnixConnection] = []
+
+
+class ConnectionAccepted(Message, tag="Answered"):
+    """From the host: the body has accepted an IncomingUnixConnection."""
+
+    is_observable = True
+    relay: int
 
 
 class PeerRequest(Message, tag="PeerRequest"):

@@ -5,7 +5,6 @@ import logging
 import os
 import socket
 from collections.abc import Collection, Mapping, Sequence
-from functools import partial
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
@@ -23,8 +22,8 @@ from migrated.resources.unix.messages import InternalSockets
 from migrated.resources.unix.unread_return import (
     can_join,
     copy_shutdown,
-    join_unaccepted,
     joining,
+    rejoining,
     replace_socket,
 )
 from migrated.wire.messages import BadMessage
@@ -123,6 +122,6 @@ class ReturningUnix(ReturnSide):
 
     def _call_listener(self, accepted: socket.socket, number: int) -> None:
         if (listener := self.home.relays.find(number)) is not None and listener.fd >= 0:
-            self.home.linger(partial(join_unaccepted, accepted, socket_of(listener.fd), self.home.user))
+            self.home.linger(rejoining(accepted, socket_of(listener.fd), self.home.user))
         else:
             accepted.close()

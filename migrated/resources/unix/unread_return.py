@@ -79,9 +79,22 @@ def joining(relay: HomeRelay, link: str, made: RecreatedSockets, user: Credentia
     return partial(join_while_held, old, new, made.copy_of(link), user, holders)
 
 
-async def join_unaccepted(old: socket.socket, listener: socket.socket, user: Credentials) -> None:
-    """Connect to `listener` again for a connection that only the shim has accepted, and join the two.  Owns both."""
-    new, client = None, Credentials(*peer_of(old.fileno()))
+def rejoining(old: socket.socket, listener: socket.socket, user: Credentials) -> Callable[[], Awaitable[None]]:
+    """Connect to `listener` again for a connection that only the shim has accepted.  Owns both.
+
+    Returns the task that joins the two.  If the backlog has room, the process finds the connection as soon as it runs.
+    """
+    client = Credentials(*peer_of(old.fileno()))
+    try:
+        new = connect_to(listener, client)
+    except OSError:  # the task tries again, and reports any other cause
+        return partial(_join_later, old, listener, client, user)
+    listener.close()
+    return partial(join, old, new, user)
+
+
+async def _join_later(old: socket.socket, listener: socket.socket, client: Credentials, user: Credentials) -> None:
+    new = None
     with old:
         with listener:
             for _ in range(_BACKLOG_TRIES):

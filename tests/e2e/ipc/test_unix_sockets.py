@@ -89,3 +89,20 @@ def test_a_pair_names_its_maker_as_the_peer_after_a_return(home: Node) -> None:
         ask(job, "(late := socket.socketpair(type=socket.SOCK_DGRAM)), late[0].send(b'unread')")
         migrate(home, job, "home")
         assert ask(job, "set(map(peer, (*early, *late))), late[1].recv(9)") == f"({{{job.pid}}}, b'unread')"
+
+
+def test_a_job_connects_to_its_own_listener_without_a_recall(home: Node) -> None:
+    connect = "(c := socket.socket(socket.AF_UNIX)).connect('/tmp/own-listener')"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, "s = socket.socket(socket.AF_UNIX); s.bind('/tmp/own-listener'); s.listen(); s.setblocking(False)")
+        migrate(home, job, 2)
+        away = ask(job, NAMESPACE)
+        for _ in range(20):
+            assert ask(job, f"{connect}; c.send(b'hi'); (a := s.accept()[0]).recv(9)") == "b'hi'"
+        assert ask(job, "struct.unpack('3i', a.getsockopt(1, socket.SO_PEERCRED, 12))[0]") == str(job.pid)
+        assert ask(job, f"first = c; a.send(b'back'); {connect}; c.send(b'waits')") == "5"
+        assert ask(job, NAMESPACE) == away
+        for place in (3, "home"):
+            migrate(home, job, place)
+        assert ask(job, "first.recv(9), s.accept()[0].recv(9)") == "(b'back', b'waits')"
+        assert ask(job, "first.close(); a.recv(9)") == "b''"
