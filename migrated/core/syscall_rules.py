@@ -28,6 +28,10 @@ OFFSET_QUESTION: Final = 0xC008_6F4D
 """An ioctl(2) of the hooks.  MFS replaces the given offset of a file by the one that the file would have at home."""
 SEEK_IN_LOG: Final = 0x6F4E
 """An ioctl(2) of the hooks that only causes a recall."""
+OUTPUT_SWITCH: Final = 0x6F4F
+"""An ioctl(2) of the hooks, before they let a process write to a pipe, socket or terminal that lacks the next bit."""
+OPEN_FOR_OUTPUT: Final = 0o2000
+"""A bit of the mode (S_ISGID) that the guest shim sets in answer to that.  The hooks hide it from the program."""
 OWN_CODE: Final = (range(1), range(0x5555, 0x6600))
 """The upper halves of the addresses at which Linux loads a program, but no library: one that has a fixed address, and
 one that is position independent and has a loader.  Source: ELF_ET_DYN_BASE, with up to 32 random bits."""

@@ -13,7 +13,7 @@ from iced_x86 import Code, Instruction, Mnemonic, Register
 
 from migrated.core.x86 import PAGE_BYTES
 from migrated.patcher.instructions import decode_around, is_plain, jump_targets, written_registers
-from migrated.patcher.library import Read, is_shared_library
+from migrated.patcher.library import Read
 from migrated.probe.maps import Mapping
 
 ANY_NUMBER: Final = -1
@@ -36,6 +36,7 @@ class Site(NamedTuple):
     `check`: the next instruction if it is the usual test for an error, and is reached only from here; or else empty.
     The site behind a call of glibc's __syscall_cancel_arch has no `call`.  Its `check` is an instruction there,
     and `load_number` an instruction that puts the number into rax again.
+    With `descriptor_register`, `call` is only an instruction near the start of a function; see function_starts.py.
     """
 
     address: int
@@ -43,6 +44,7 @@ class Site(NamedTuple):
     call: bytes
     check: bytes
     load_number: bytes = b""
+    descriptor_register: int = Register.NONE
 
     @property
     def end(self) -> int:
@@ -57,8 +59,8 @@ class Excerpt(NamedTuple):
     sites: tuple[Site, ...]
 
 
-Search = Callable[[bytes, bool], Iterable[Site]]
-"""Chooses the sites in machine code.  The second argument: whether that `is_shared_library`."""
+Search = Callable[[bytes, Mapping, Read], Iterable[Site]]
+"""Chooses the sites in the machine code of a mapping."""
 _remembered: dict[tuple[Search, str, int], tuple[Excerpt, ...]] = {}
 """What was found before, by the name and size of the mapping."""
 
@@ -69,7 +71,7 @@ def find_sites(code: Mapping, read: Read, search: Search) -> tuple[Excerpt, ...]
     found = _remembered.get(key)
     if found is None or any(read(code.start + one.offset, len(one.text)) != one.text for one in found):
         text = read(code.start, code.end - code.start)
-        found = _excerpts(text, search(text, is_shared_library(code)))
+        found = _excerpts(text, search(text, code, read))
         if found and key not in _remembered and len(_remembered) < _REMEMBERED_MAX:
             _remembered[key] = found
     return found

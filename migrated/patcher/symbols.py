@@ -1,10 +1,10 @@
-"""Looks up functions of the GNU C library in the memory of a process.
+"""Looks up functions of the C library in the memory of a process.
 
 Sources: elf(5); the layout of DT_GNU_HASH in glibc's elf/dl-lookup.c.
 """
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from migrated.patcher.library import Read
@@ -18,21 +18,26 @@ _PT_DYNAMIC, _DT_STRTAB, _DT_SYMTAB, _DT_GNU_HASH, _STT_FUNC = 2, 5, 6, 0x6FFFFE
 _DYNAMIC_BYTES_MAX, _CHAIN_MAX = 4096, 256
 
 
-def find_functions(read: Read, mappings: list[Mapping], code: Mapping, names: Iterable[str]) -> dict[str, range]:
+def find_functions(read: Read, mappings: list[Mapping], code: Mapping, names: Collection[str]) -> dict[str, range]:
     """The addresses that each of these functions of the library `code` occupies.
 
     Raises ValueError if one is missing or the tables are damaged, and what `read` raises.
     """
+    base = max(one.start for one in mappings if one.name == code.name and not one.offset and one.end <= code.end)
+    found = exported_functions(read, base, code, names)
+    if missing := [name for name in names if name not in found]:
+        raise ValueError(f"it has no {missing[0]}")
+    return found
+
+
+def exported_functions(read: Read, base: int, code: Mapping, names: Iterable[str]) -> dict[str, range]:
+    """Like `find_functions`, for a library that is loaded at `base`.  A function that it lacks is left out."""
     try:
-        base = max(one.start for one in mappings if one.name == code.name and not one.offset and one.end <= code.end)
         tables = _tables(read, base)
         found = {name: _lookup(read, base, tables, name) for name in names}
     except (struct.error, KeyError, ZeroDivisionError, OverflowError) as error:
         raise ValueError("its symbol table cannot be read") from error
-    for name, place in found.items():
-        if not code.start <= place.start < place.stop <= code.end:
-            raise ValueError(f"it has no {name}")
-    return found
+    return {name: place for name, place in found.items() if code.start <= place.start < place.stop <= code.end}
 
 
 def _tables(read: Read, base: int) -> dict[int, int]:

@@ -1,4 +1,4 @@
-"""The calls that are intercepted for something dormant, and turn out not to use it.
+"""Intercepted calls that need nothing of home, such as those that turn out not to use something dormant.
 
 They are slow, and a signal can make them fail with EINTR.  If either matters, the tree is recalled as a precaution.
 """
@@ -34,14 +34,14 @@ class NeedlessCalls:
         self.is_counting = False
         """Set it once the body runs.  The last calls of CRIU's restore are made in the tree, and must not wait."""
 
-    def needs_precaution(self, status: Mapping[str, str]) -> bool:
-        """Count a call of the thread that has these fields in /proc/TID/status."""
+    def needs_precaution(self, status: Mapping[str, str] | None = None) -> bool:
+        """Count a call.  `status`: the caller's fields in /proc/TID/status, unless it repeats an interrupted call."""
         if not self.is_counting:
             return False
         if now() > self._period_ends_s:
             self._calls, self._period_ends_s = 0, now() + _PERIOD_S
         self._calls += 1
-        if self._calls <= _CALLS_MAX and not catches_signals(status):
+        if self._calls <= _CALLS_MAX and not (status and catches_signals(status)):
             return False
         self._precaution_ends_s = min(self._precaution_ends_s, now() + _PRECAUTION_S)
         return now() < self._precaution_ends_s

@@ -3,6 +3,9 @@
 An *output* is a relay's source on the host, or the tunnel that carries the body's packets.  The shim reads outputs in
 the order in which they became readable.  Before it changes to another output, and before a signal or a change of a
 file, home must confirm that it has written the earlier output.
+
+That order is the true one if only one output has unread data at a time, which output_switches.py ensures for programs
+with hooks.  For other programs it is a guess once they use several outputs faster than the shim reads them.
 """
 
 import asyncio
@@ -62,6 +65,7 @@ class OutputOrder:
         is_printed: Callable[[Output], bool],
     ) -> None:
         self.tunnel: Tunnel | None = None
+        self.before_read: Callable[[Output], None] = lambda output: None
         self._link, self._post, self._is_printed = link, post, is_printed
         self._epoll = select.epoll()
         self._watched: dict[int, Output] = {}
@@ -116,6 +120,7 @@ class OutputOrder:
 
     def note_read(self, output: Output) -> None:
         """Call this before each read, so that the FUSE proxy finds the data either there or here."""
+        self.before_read(output)
         self._unwritten.add(output)
         self._tell_proxy(Guarded.CHANGES)
 

@@ -81,7 +81,7 @@ def _sites(code: Mapping, read: Read) -> list[Site]:
     return [site._replace(address=start + site.address) for start, site in found]
 
 
-def _search(text: bytes, _is_whole_library: bool) -> list[Site]:
+def _search(text: bytes, _code: Mapping, _read: Read) -> list[Site]:
     return [site for site in numbered_sites(text, _AMENDED) if site.check][:_SITES_MAX]
 
 

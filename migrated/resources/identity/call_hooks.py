@@ -11,6 +11,7 @@ ordinary memory: it moves with the process and disappears at the next execve(2).
 emulated by the guest shim, which is slower but has the same result.
 
 A call that can block at home too, such as open(2) or flock(2), is repeated only if it would not have blocked.
+The functions that write to a descriptor first announce a change of output; see relay/output_switches.py.
 """
 
 import ctypes

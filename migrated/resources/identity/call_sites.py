@@ -10,7 +10,8 @@ from migrated.core.x86 import Call
 from migrated.jail.standing.syscalls import childless_entry_for
 from migrated.linux.seccomp_notify import POLLS, STATS
 from migrated.patcher.cancellation import cancellation_sites, has_common_cancellation
-from migrated.patcher.library import Read
+from migrated.patcher.function_starts import start_sites
+from migrated.patcher.library import Read, is_shared_library
 from migrated.patcher.sites import Excerpt, Site, find_sites, numbered_sites, syscall_function
 from migrated.probe.maps import Mapping
 
@@ -44,6 +45,13 @@ HOOKED: Final = (
 )
 """The calls that a jail may intercept, except those that their callers repeat, or make before they have a handler."""
 HOOKED_AT_COMMON_SITES: Final = HOOKED - _NEED_LIBRARY_FRAME - _CHANGE_STACK
+OUTPUTS: Final = {
+    **dict.fromkeys(("write", "__write_nocancel", "writev", "pwritev2", "sendfile", "vmsplice"), 0),
+    **dict.fromkeys(("send", "sendto", "sendmsg", "sendmmsg", "shutdown", "close", "__close_nocancel"), 0),
+    "tee": 1,
+    "splice": 2,
+}
+"""The functions by which a process acts on an output, and the position of its descriptor among their arguments."""
 _RESTORER: Final = bytes.fromhex("48c7c00f0000000f05")  # mov rax, RT_SIGRETURN; syscall
 """glibc's __restore_rt, to which signal handlers return.  It comes just before the function with rt_sigaction(2).
 
@@ -54,7 +62,13 @@ _SIGACTION_BYTES: Final = 512
 
 def hooked_sites(code: Mapping, read: Read) -> tuple[Excerpt, ...]:
     """The parts of `code` that have sites to hook.  Raises OSError."""
-    return find_sites(code, read, search)
+    return find_sites(code, read, _all_sites)
+
+
+def _all_sites(text: bytes, code: Mapping, read: Read) -> list[Site]:
+    sites = list(search(text, is_shared_library(code)))
+    starts = start_sites(text, code, read, OUTPUTS) if is_shared_library(code) else ()
+    return sites + [one for one in starts if not any(site.address <= one.address < site.end for site in sites)]
 
 
 def covers_library(excerpts: Iterable[Excerpt]) -> bool:

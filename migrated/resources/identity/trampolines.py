@@ -7,12 +7,19 @@ Backtraces and pthread_cancel(3) need the library's unwind tables there.
 import struct
 from typing import Final
 
+from iced_x86 import Register
+
 from migrated.patcher.instructions import relocate
 from migrated.patcher.sites import ANY_NUMBER, Site
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
 from migrated.resources.identity.call_sites import MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN
-from migrated.resources.identity.translate import AFTER_HANDLER_OFFSET, FAILED_OFFSET, MAKE_CALL_OFFSET
+from migrated.resources.identity.translate import (
+    AFTER_HANDLER_OFFSET,
+    BEFORE_OUTPUT_OFFSET,
+    FAILED_OFFSET,
+    MAKE_CALL_OFFSET,
+)
 
 BITMAP_BYTES: Final = 64
 """The size of the set of calls that are hooked at a common site."""
@@ -22,6 +29,8 @@ _TEST_BIT: Final = b"\x0f\xa3\x05"  # bt [rip+...], eax
 _PASS_STACK_AND_ADDRESS: Final = bytes.fromhex("4889e7488d35")  # mov rdi, rsp; lea rsi, [rip+...]
 _SAVE_RESULT, _LOAD_RESULT = bytes.fromhex("4989c3"), bytes.fromhex("4c89d8")  # mov r11, rax; mov rax, r11
 _IF_NOT, _IF_NO_CARRY, _SHORT_IF_NOT, _SHORT_IF_NO_CARRY, _SHORT_JUMP = b"\x0f\x85", b"\x0f\x83", 0x75, 0x73, 0xEB
+_SKIP_RED_ZONE: Final = bytes.fromhex("4883c480")  # add rsp, -128; the called function undoes that when it returns
+_PUSH: Final[dict[int, bytes]] = {Register.RDI: b"\x57", Register.RSI: b"\x56", Register.RDX: b"\x52"}
 _SHORT: Final = struct.Struct("=Bb")
 
 
@@ -31,6 +40,8 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     All addresses count from the start of the pages that hold translate.c.
     """
     behind = site.address + len(site.call)
+    if site.descriptor_register:
+        return site.address, _before_output(site, at)
     if site.number == RT_SIGRETURN:
         return site.address, _before_sigreturn(site, at, bitmap)
     if site.number in REPLACED or (not site.check and site.number in (ANY_NUMBER, *MAY_BLOCK)):
@@ -47,6 +58,14 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
         code = _IS_EINTR + _SHORT.pack(_SHORT_IF_NOT, len(again)) + again
     code += relocate(site.check, behind, at + len(code))
     return behind, code + relative(JUMP, at + len(code), behind + len(site.check))
+
+
+def _before_output(site: Site, at: int) -> bytes:
+    """Passes translate.c the descriptor, and then goes on with the function."""
+    code = _SKIP_RED_ZONE + _PUSH[site.descriptor_register]
+    code += relative(CALL, at + len(code), BEFORE_OUTPUT_OFFSET)
+    code += relocate(site.call, site.address, at + len(code))
+    return code + relative(JUMP, at + len(code), site.end)
 
 
 def _before_sigreturn(site: Site, at: int, bitmap: int) -> bytes:
@@ -87,5 +106,5 @@ def _after_call(site: Site, at: int, bitmap: int) -> bytes:
 
 def _with_call(code: bytes, at: int, function: int) -> bytes:
     """`code`, which is for address `at`, followed by a call of `function` that spares the red zone."""
-    code += bytes.fromhex("4883c480")  # add rsp, -128; the function undoes that when it returns
+    code += _SKIP_RED_ZONE
     return code + relative(CALL, at + len(code), function)

@@ -1,6 +1,7 @@
 /* Runs inside a process. It gives each file the identity that it has at home, in place of the stat(2) system calls, and
  * repeats the calls that have failed with EINTR only because they were intercepted. It also applies the flags of home's
- * mounts, corrects the offsets of logs, and has the guest shim examine the lookups that no mount in the jail can cover.
+ * mounts, corrects the offsets of logs, has the guest shim examine the lookups that no mount in the jail can cover, and
+ * tells the guest shim before the process changes to another output.
  *
  * Freestanding and position independent. call_hooks.py redirects the calls here and writes the table, which is empty at
  * home. `translate` does what Identities.at_home in core/devices.py does. The code takes no lock and preserves the
@@ -23,7 +24,8 @@ enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CL
 enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, EALREADY = 114, EINPROGRESS = 115 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x5422, TCSETSF2 = 0x542D, SIGTTOU = 22 };
-enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000 };
+enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000, SOCKET = 0140000, DEVICE = 0020000 };
+enum { TTY_MAJOR = 5, PTS_MAJOR = 136 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
 #define COMMON_LOG (~1UL)                                     /* as in identities.py */
@@ -31,6 +33,8 @@ enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devi
 #define QUESTION_FLAGS 0x6F4D3F3F                             /* as in core/syscall_rules.py */
 #define OFFSET_QUESTION 0xC0086F4D                            /* as in core/syscall_rules.py */
 #define SEEK_IN_LOG 0x6F4E                                    /* as in core/syscall_rules.py */
+#define OUTPUT_SWITCH 0x6F4F                                  /* as in core/syscall_rules.py */
+#define OPEN_FOR_OUTPUT 02000                                 /* as in core/syscall_rules.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
 typedef unsigned long word;
@@ -38,7 +42,8 @@ struct row { word device, inode, home_device, home_inode; };
 struct table { word generation, served, asks, count; struct row rows[]; };
 struct registers { long rax, rdi, rsi, rdx, r10, r8, r9, r11; };
 struct stat { word device, inode, links; unsigned mode, owners[3]; word special, bytes, block_bytes, blocks; long atime, rest[8]; };
-struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[8]; unsigned major, minor; };
+struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[7]; unsigned special[2], major, minor; };
+union whole_statx { struct statx status; char bytes[256]; };
 struct statfs { long type, sizes[9], flags, spare[4]; };
 struct sembuf { short number, change, flags; };
 struct ucontext { long head[5], r8, r9, r10, r11_to_r15[5], rdi, rsi, rbp, rbx, rdx, rax, rcx, rsp, rip; };
@@ -84,13 +89,19 @@ static int translate(word *device, word *inode, long *atime, unsigned mode) {
     return !table.asks;
 }
 
+static int may_be_output(word device, unsigned mode) {
+    return device != table.served && ((mode & TYPE) == FIFO || (mode & TYPE) == SOCKET || (mode & TYPE) == DEVICE);
+}
+
 static int translate_result(const struct registers *asked) {
     if (asked->rax != STATX) {
         struct stat *status = (void *)(asked->rax == NEWFSTATAT ? asked->rdx : asked->rsi);
+        if (may_be_output(status->device, status->mode)) status->mode &= ~OPEN_FOR_OUTPUT;
         return translate(&status->device, &status->inode, &status->atime, status->mode);
     }
     struct statx *status = (void *)asked->r8;
     word device = make_device(status->major, status->minor);
+    if (may_be_output(device, status->mode)) status->mode &= ~OPEN_FOR_OUTPUT;
     int is_known = translate(&device, &status->inode, &status->atime, status->mode);
     status->major = device >> 8 & 0xfff, status->minor = (device & 0xff) | (device >> 12 & ~0xffUL);
     return is_known;
@@ -336,14 +347,31 @@ static long access_as_at_home(const struct registers *asked) {
     return flags & ST_NOEXEC ? -EACCES : flags ? -EROFS : 0;
 }
 
+/* Reads what the host's kernel knows of a descriptor's file, without a request to home. Returns its device, or 0. */
+static word peek(long fd, union whole_statx *found) {
+    char no_path = 0;
+    struct registers asked = {STATX, fd, (long)&no_path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, 0, (long)found, 0, 0};
+    long result;
+    while ((result = call(&asked, HOOK_MARK)) == -EINTR) continue;
+    return result ? 0 : make_device(found->status.major, found->status.minor);
+}
+
+/* Waits for the guest shim, unless it has marked the file: see relay/output_switches.py. */
+__attribute__((used)) static void announce_output(int fd) {
+    union whole_statx found;
+    word device = table.count ? peek(fd, &found) : 0;
+    if (!device || !may_be_output(device, found.status.mode) || found.status.mode & OPEN_FOR_OUTPUT) return;
+    unsigned major = found.status.special[0], minor = found.status.special[1];
+    if ((found.status.mode & TYPE) == DEVICE && major != PTS_MAJOR && (major != TTY_MAJOR || minor)) return;
+    if (promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR)) promptly(IOCTL, fd, OUTPUT_SWITCH, 0);
+}
+
 /* Whether the descriptor writes to a log with a shared offset. The filter does not know the numbers of duplicates. */
 static int is_common_log(long fd) {
     const volatile struct row *row = table.rows + table.count;
     if (row == table.rows || row[-1].device != COMMON_LOG) return 0;
-    union { struct statx status; char whole[256]; } found;
-    char no_path = 0;
-    struct registers asked = {STATX, fd, (long)&no_path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, 0, (long)&found, 0, 0};
-    if (call(&asked, HOOK_MARK) || make_device(found.status.major, found.status.minor) != table.served) return 0;
+    union whole_statx found;
+    if (peek(fd, &found) != table.served) return 0;
     while (--row > table.rows && row->device == COMMON_LOG)
         if (row->inode == found.status.inode) return promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR);
     return 0;
@@ -404,3 +432,11 @@ __attribute__((naked)) void make_call(void) { WITH_REGISTERS(call_as_at_home); }
 
 /* Called after an open, or a system call that has failed, with its number in rax and its result in r11. */
 __attribute__((naked)) void failed(void) { WITH_REGISTERS(after_call_in_library); }
+
+/* Called at the start of a function that writes to a descriptor or closes it. The caller has stepped over the red zone,
+ * and pushed the descriptor. Only the flags change. */
+__attribute__((naked)) void before_output(void) {
+    __asm__("push %r11; push %r10; push %r9; push %r8; push %rdi; push %rsi; push %rdx; push %rcx; push %rax\n"
+            "mov 80(%rsp), %edi; call announce_output\n"
+            "pop %rax; pop %rcx; pop %rdx; pop %rsi; pop %rdi; pop %r8; pop %r9; pop %r10; pop %r11; ret $136");
+}

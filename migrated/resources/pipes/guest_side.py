@@ -4,8 +4,12 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Collection
 
+from migrated.core.syscall_rules import OUTPUT_SWITCH
+from migrated.core.x86 import Call
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.relay.ends import Post, Sink
 from migrated.relay.guest_end import GuestRelay
+from migrated.relay.output_switches import OutputSwitches
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -16,18 +20,32 @@ from migrated.wire.relay_spec import RelaySpec
 
 
 class GuestPipes(GuestSide):
+    """It also keeps the order of all outputs, most of which are pipes."""
+
     relayed = ("pipe",)
+    syscalls = (Call.IOCTL,)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._relays = guest.relays.by_number
+        self._switches = OutputSwitches(guest.relays, guest.recall)
+        self.emulators.append(self._switches)
         for spec in arrival.prepare.relays:
             if spec.kind == "pipe":
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
 
     def at_barrier(self, arrival: Arrival) -> None:
         self.guest.outputs.serve(self.guest.cleanup)
+        self.guest.cleanup.callback(self._switches.close)
         restore_packets(arrival.prepare.section(PacketPipes).packet_pipes, arrival.host_pids)
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if is_switch := call.integer(1) == OUTPUT_SWITCH:
+            self._switches.take(listener, call)
+        return is_switch
+
+    async def frozen(self) -> None:
+        self._switches.remove_marks()
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:

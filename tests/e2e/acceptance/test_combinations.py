@@ -22,6 +22,7 @@ JOBS = (
     slow("consumers,stop-file,wide,0:slow,0.5:home,1:move,2:point,3:crash,8:return"),
     slow("fork-pool,turns-by-semaphore,wide,8:finish"),
     slow("xargs,turns-by-file,placed,8:finish"),
+    slow("consumers,two-outputs,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     pytest.param("xargs,sanitizer,stop-file,2:home,2.1:interrupt", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),
 )
 FINDERS = (

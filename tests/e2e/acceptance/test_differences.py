@@ -358,6 +358,13 @@ def inline_eintr(trial):
     return read_line(trial.parent)
 
 
+@case("unhooked-outputs")
+def unhooked_outputs(trial):
+    trial.move()
+    command = ["/tmp/alternating", "pipe", "stdout", "moved" if trial.is_away else "home"]
+    return trial.always(lambda _: trial.home.run(command, user="om").stdout.startswith("0 wrong"))
+
+
 @case("spanning-mremap")
 def spanning_mremap(trial):
     start, half = int(trial.step("libc.mmap(0, 128 << 20, 3, 0x22, -1, 0)")), 64 << 20
@@ -413,6 +420,8 @@ def lab(run_label):
         shutil.copy(PROGRAMS / "recalled.py", home.path_of("/tmp"))
         shutil.copy("/usr/bin/true", home.path_of("/run"))
         subprocess.run(["gcc", "-o", home.path_of("/tmp/vfork_pid"), PROGRAMS / "vfork_pid.c"], check=True)
+        static = ["gcc", "-static", "-o", home.path_of("/tmp/alternating"), PROGRAMS / "alternating.c"]
+        subprocess.run(static, check=True)
         yield cluster
 
 

@@ -44,6 +44,12 @@ def test_signals_interrupt_only_calls_that_block(home: Node, library: str) -> No
     check_signals(home, built(home, "interrupted", *with_library(home, library)))
 
 
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_two_outputs_keep_their_order(home: Node, library: str) -> None:
+    program = built(home, "alternating", *with_library(home, library))
+    assert home.run([program, "unix", "stdout", "moved"], user="om").stdout == "0 wrong, away\n"
+
+
 @pytest.mark.slow
 def test_one_library_has_frame_pointers() -> None:
     """Without them, glibc has this instruction in under 200 places."""

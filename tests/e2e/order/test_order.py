@@ -8,6 +8,7 @@ import pytest
 
 from omlab.node import DAEMON_LOG
 from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, migrate, start
+from tests.e2e.moves.test_c_libraries import built
 from tests.e2e.order import crossing_daemon
 from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play, play_on_tour
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
@@ -71,6 +72,28 @@ def test_the_rule_holds_while_the_players_move(lab, channel):
 def test_output_is_there_when_the_turn_is(lab, output, turn, block_bytes):
     said = lab.nodes[1].run([PYTHON, "-S", "/tmp/order/outputs.py", output, turn, str(block_bytes)], user="om").stdout
     assert said == "0 incomplete, on node 2\n"
+
+
+@pytest.fixture(scope="module")
+def alternating(lab):
+    return built(lab.nodes[1], "alternating")
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        "pipe stdout moved",
+        "TCP stdout moved",
+        "unix TCP forked",
+        "stdout pipe placed",
+        "terminal pipe moved",
+        slow("pipe pipe forked"),
+        slow("stdout TCP moved"),
+        slow("unix unix moved"),
+    ],
+)
+def test_two_outputs_in_quick_turns_keep_their_order(lab, alternating, case):
+    assert lab.nodes[1].run([alternating, *case.split()], user="om").stdout == "0 wrong, away\n"
 
 
 @pytest.mark.parametrize(

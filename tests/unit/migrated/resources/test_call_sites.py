@@ -3,6 +3,7 @@
 import pytest
 
 from migrated.patcher.cancellation import cancellation_sites
+from migrated.patcher.function_starts import start_site
 from migrated.patcher.library import library_code
 from migrated.probe.maps import Mapping
 from migrated.resources.identity.call_sites import covers_library, hooked_sites, search
@@ -85,6 +86,26 @@ def test_the_sites_of_cancellation_points(caller, load_number, first):
 )
 def test_only_a_glibc_that_is_understood_is_covered(code, is_covered):
     assert is_covered == covers(code + bytes.fromhex(SIGACTION))
+
+
+@pytest.mark.parametrize(
+    ("code", "position", "address"),
+    [
+        ("803d0000000000 7417 b801000000 0f05", 0, 0),  # glibc 2.36
+        ("f30f1efa 4883ec10 4863ff 4531c9 6a01 e800010000 c3", 0, 16),  # 2.41, with endbr64
+        ("4989ca b828000000 0f05", 0, 3),
+        ("4889d7 b801000000 0f05", 0, None),  # the descriptor is gone
+        ("4889d7 b801000000 0f05", 2, 3),
+        ("4863fe b801000000 0f05", 0, None),  # another argument takes its place
+        ("85ff 7805 b801000000 0f05", 0, None),  # not every call comes there
+        ("85ff b801000000 7802 0f05", 0, None),  # the hook would change the flags
+        ("53 b801000000 0f05 85c0 78f5", 0, None),  # a loop
+    ],
+)
+def test_where_a_hook_can_precede_a_function(code, position, address):
+    text = bytes.fromhex(code)
+    site = start_site(text, range(len(text)), position)
+    assert (site and site.address) == address
 
 
 def test_musl_is_not_covered():

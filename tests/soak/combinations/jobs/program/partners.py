@@ -11,6 +11,7 @@ import fcntl
 import functools
 import os
 import signal
+import socket
 import struct
 import sys
 import termios
@@ -18,7 +19,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-DESCRIPTOR, ROWS = 9, "shared/rows"
+DESCRIPTOR, SECOND_DESCRIPTOR, ROWS = 9, 8, "shared/rows"
 _DROPPED, _QUESTION = Path("shared/dropped"), b"type "
 _IN_CLOSE_WRITE, _PR_SET_PDEATHSIG = 8, 1
 _EVENT = struct.Struct("=12xI")
@@ -67,6 +68,38 @@ def print_then_write(own: Path, line: bytes) -> None:
         printed = bytes(_heard).splitlines()
         if wrong := [row for row in rows if printed.count(row) != 1]:
             _say(f"rows that were not printed once before: {wrong}")
+
+
+def open_two_outputs() -> None:
+    """A partner reads the rows from a pipe, and expects each to have been announced at a socket before."""
+    Path(ROWS).touch()
+    (rows, writer), (announced, sender) = os.pipe(), socket.socketpair()
+    _start_partner(functools.partial(_take_announced, announced), rows)
+    os.dup2(writer, DESCRIPTOR)
+    os.dup2(sender.fileno(), SECOND_DESCRIPTOR)
+    os.close(writer)
+    for end in (announced, sender):
+        end.close()
+
+
+def _take_announced(announced: socket.socket, fd: int) -> None:
+    with open(fd, "rb") as rows:
+        for line in rows:
+            with contextlib.suppress(BlockingIOError):
+                _heard.extend(announced.recv(1 << 16, socket.MSG_DONTWAIT))
+            if line not in _heard.splitlines(keepends=True):
+                _say(f"{line!r} has overtaken its announcement")
+            if not line.startswith(b"#"):
+                _add_row(line)
+
+
+def write_to_two_outputs(_: Path, line: bytes) -> None:
+    """The row is the last of a few lines, so that both outputs are used in quick turns."""
+    for one in (*(b"#%d %s" % (number, line) for number in range(3)), line):
+        os.write(SECOND_DESCRIPTOR, one)
+        os.write(DESCRIPTOR, one)
+    while line not in Path(ROWS).read_bytes().splitlines(keepends=True):
+        time.sleep(0.05)
 
 
 def open_terminal() -> None:

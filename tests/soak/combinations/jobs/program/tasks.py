@@ -300,6 +300,9 @@ TASKS = {
     "turns-by-file": _taking_turns(functools.partial(_lock_file, None)),
     "turns-by-semaphore": _taking_turns(_semaphore, needs_fork=True),
     "printed-first": _with_partner(partners.print_then_write, partners.open_pipe, partners.DESCRIPTOR),
+    "two-outputs": _with_partner(
+        partners.write_to_two_outputs, partners.open_two_outputs, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
+    ),
     "typed-input": _at_terminal(partners.have_typed, partners.DESCRIPTOR),
     "dev-tty": _at_terminal(partners.have_typed_by_name),
     "watch-folder": _with_partner(partners.drop_file, partners.watch_folder),
