@@ -210,7 +210,8 @@ class HomeRecalls:
     async def _recall(self, link: MessageLink, wanted: RecallWanted, asked_at: float) -> int:
         """Bring the process home.  Returns 0, or what `_fail` does."""
         rule, why = RULES[wanted.cause], _text_of(wanted)
-        retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
+        is_last_chance = wanted.cause is Cause.ORPHANS and not self._has_root  # they cannot come home later
+        retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional and not is_last_chance else RETRY_TIMEOUT_S
 
         async def is_over() -> bool:
             return not await self._needs_recall(link, wanted)
@@ -286,13 +287,17 @@ class HomeRecalls:
             return "only its background processes are left"
         return "a process of another user waits for it" if self._home.blocks_other_user else ""
 
+    @property
+    def _has_root(self) -> bool:
+        return not self._home.originals.is_root_killed and self._home.record.ending is None
+
     async def _attempt(self, link: MessageLink, why: str, wanted: RecallWanted) -> MosixError | None:
         if now() < self._failed_at + _CALL_PAUSE_S:  # for another call
             return MosixError("too-soon", "an attempt has just failed")
         self.is_under_way, self.last_wanted = True, wanted
         try:
             needs = self._needed_features(wanted)
-            failure, has_root = None, not self._home.originals.is_root_killed and self._home.record.ending is None
+            failure, has_root = None, self._has_root
             if has_root:  # the daemon knows a tree by its root
                 failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
             if not has_root or (failure is not None and failure.code == "no-daemon"):  # it may never come back
@@ -300,6 +305,7 @@ class HomeRecalls:
                 failure = None
         except MosixError as error:
             failure = error
+            _log.info("home.return_failed", extra={"pid": self._home.pid, "why": error.message})  # no daemon logs it
         finally:
             self.is_under_way = False
         if await self._is_current(link):
