@@ -122,12 +122,14 @@ def test_precopied_pages_are_sent_again_if_the_deputy_must_execute_another_file(
 
 
 @pytest.mark.slow
-def test_pages_that_a_tree_shares_travel_once_and_stay_shared(home, holder):
+def test_pages_that_a_tree_shares_travel_once_between_hosts_and_are_copied_at_home(home, holder):
     process = holder("random 48", "fork", "fork")
-    for to in TOUR:
+    for to in (2, 3):
         assert 48 * MB < move(home, process, to)["bytes"] < 70 * MB
         assert ask(process, "check") == "ok"
         assert int(ask(process, "proportional")) < 48 / 3 + 10
+    assert 3 * 48 * MB < move(home, process, "home")["bytes"] < 3 * 70 * MB
+    assert ask(process, "check") == "ok"
 
 
 @pytest.mark.parametrize("step", [slow("home-round"), "home-precopied"])
