@@ -91,6 +91,8 @@ class TemporaryPlan:
         path = entry.path
         if path in self.surplus or os.path.dirname(path) in self.wanted or not os.path.lexists(path):
             is_settled = self.is_own(path) or os.path.dirname(path) in self.wanted
+            if not is_settled and path in self._losses.had_by_companions:
+                return False
             if not (is_settled or self._losses.include(path, entry.mtime_ns)):
                 self.unexplained.append(path)
                 if self._leaves_missing:

@@ -137,6 +137,25 @@ def test_what_was_removed_after_another_restart_is_a_question(checkpoint: Checkp
     assert assess(checkpoint).temporary.unexplained == [f"{tmp_path}/tmp/parts", f"{tmp_path}/tmp/work/bad.csv"]
 
 
+@pytest.mark.parametrize(
+    ("saved_apart_s", "restarted_apart_s", "is_question"), [(1, 0, False), (0, 0, True), (700, 0, True), (1, 700, True)]
+)
+def test_what_a_job_of_the_same_shutdown_has_just_removed_stays_missing(
+    checkpoint: CheckpointFile, tmp_path: Path, saved_apart_s: int, restarted_apart_s: int, is_question: bool
+) -> None:
+    reboot(checkpoint, tmp_path)
+    checkpoint.fate, checkpoint.job.time_ns = JobFate.ENDED, checkpoint.job.time_ns - 3600 * 10**9
+    for earlier in Path(reboot_losses.LISTS_PLACE).iterdir():
+        earlier.unlink()
+    restart(checkpoint, tmp_path)
+    (listed,) = Path(reboot_losses.LISTS_PLACE).iterdir()
+    os.utime(listed, (0, time.time() - restarted_apart_s))
+    shutil.rmtree(parts := tmp_path / "tmp/parts")
+    checkpoint.job.time_ns += saved_apart_s * 10**9
+    found = assess(checkpoint).temporary
+    assert (found.unexplained, str(parts) in found.wanted) == ([str(parts)] * is_question, is_question)
+
+
 @pytest.mark.parametrize("is_newer", [False, True])
 def test_a_file_that_an_ended_job_did_not_store_is_a_question_unless_it_is_newer(
     checkpoint: CheckpointFile, tmp_path: Path, is_newer: bool
