@@ -49,25 +49,26 @@ class OutputSwitches:
 
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Answer the call, now or when the earlier output has been read.  Raises ProcessGone."""
-        if self._calls.needs_precaution():
-            self._recall(listener, call, Cause.PRECAUTION, "change between its outputs hundreds of times a second")
-            return
         try:
             output, inode = self._target_of(call)
         except OSError:  # another thread has closed the descriptor, or the process has been killed
             output, inode = None, None
-        if output is None:
+        is_first_use = inode is not None and output in (None, self._current)
+        if not is_first_use and self._calls.needs_precaution():
+            _close(inode)
+            self._recall(listener, call, Cause.PRECAUTION, "change between its outputs hundreds of times a second")
+        elif output is None:
             if inode is not None:  # only the tree uses it, so it keeps the mark
                 _set_mark(inode, is_open=True)
-                os.close(inode)
+            _close(inode)
             answer(listener, call, 0)
-            return
-        self._waiting[call.id] = inode
-        switch = partial(self._switch, listener, call, output)
-        if output is self._current:
-            switch()
         else:
-            self._relays.outputs.after(switch, partial(self._stalled, listener, call), Confirmation.PACKETS)
+            self._waiting[call.id] = inode
+            switch = partial(self._switch, listener, call, output)
+            if output is self._current:
+                switch()
+            else:
+                self._relays.outputs.after(switch, partial(self._stalled, listener, call), Confirmation.PACKETS)
 
     def remove_marks(self) -> None:
         """Have the next write to any output announced.  Call this before a dump, which records a terminal's mode."""

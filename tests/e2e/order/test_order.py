@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from omlab.node import DAEMON_LOG
-from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, migrate, start
+from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, ask, migrate, start
 from tests.e2e.moves.test_c_libraries import built
 from tests.e2e.order import crossing_daemon
 from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play, play_on_tour
@@ -94,6 +94,25 @@ def alternating(lab):
 )
 def test_two_outputs_in_quick_turns_keep_their_order(lab, alternating, case):
     assert lab.nodes[1].run([alternating, *case.split()], user="om").stdout == "0 wrong, away\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("step", "where"),
+    [
+        ("os.write(1, b'x'); udp.sendto(b'y', ('127.0.0.1', 9))", 0),
+        ("os.write((ends := os.pipe())[1], b'x'); [*map(os.close, ends)]", 2),
+    ],
+    ids=["two outputs", "pipes of its own"],
+)
+def test_only_a_job_that_changes_its_output_without_pause_comes_home(lab, step, where):
+    before = "import os, socket; print('ready', flush=True); input(); udp = socket.socket(type=socket.SOCK_DGRAM)"
+    code = f"{before}\nfor _ in range(20000): {step}\nprint('done', flush=True); input()"
+    home = lab.nodes[1]
+    with start(home, PYTHON, "-c", code, user="om") as job:
+        migrate(home, job, 2)
+        assert ask(job, "").endswith("done")
+        assert int(home.path_of(f"/run/openmosix/hpc/pid/{job.pid}/where").read_text()) == where
 
 
 @pytest.mark.parametrize(
