@@ -86,7 +86,7 @@ fuzz: setup-venv ## atheris on the parsers, five minutes of CPU time each; ARGS=
 demo: setup-lab ## a build and six jobs on three virtual nodes; about three minutes (root)
 	$(BIN)/python -m omlab.demo
 
-conformance: setup-lab ## what holds when a process moves; ARGS=--write renews docs/conformance.md (root, minutes)
+conformance: setup-lab ## what holds when a process moves; ARGS=--write renews docs/conformance.md; about an hour (root)
 	@sh setup/test_packages.sh
 	$(BIN)/python -m tests.conformance $(ARGS)
 
