@@ -11,10 +11,12 @@ with hooks.  For other programs it is a guess once they use several outputs fast
 import asyncio
 import contextlib
 import itertools
+import os
 import select
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol
 
+from migrated.linux.poll import readable
 from migrated.mfs.protocol.sync_points import Guarded
 from migrated.relay.messages import Confirmation, ConfirmOutput, EndOfInput, OutputConfirmed
 from migrated.wire.message_link import MessageLink
@@ -69,6 +71,7 @@ class OutputOrder:
         self._link, self._post, self._is_printed = link, post, is_printed
         self._epoll = select.epoll()
         self._watched: dict[int, Output] = {}
+        self._terminals: set[int] = set()
         self._unwritten: set[Output] = set()
         """Those that were read since the last confirmation."""
         self._confirmed = Confirmation.RELEASED
@@ -103,6 +106,7 @@ class OutputOrder:
         if self._watched:
             asyncio.get_running_loop().remove_reader(self._epoll)
         self._watched.clear()
+        self._terminals.clear()
         self._epoll.close()
 
     def watch(self, fd: int, output: Output) -> None:
@@ -110,12 +114,15 @@ class OutputOrder:
         if not self._epoll.closed and fd not in self._watched:
             self._epoll.register(fd, select.EPOLLIN)
             self._watched[fd] = output
+            if os.isatty(fd):
+                self._terminals.add(fd)
             self._listen()
 
     def unwatch(self, fd: int) -> None:
         """Undo `watch`.  Idempotent."""
         if self._watched.pop(fd, None) is not None:
             self._epoll.unregister(fd)
+            self._terminals.discard(fd)
             self._listen()
 
     def note_read(self, output: Output) -> None:
@@ -140,6 +147,8 @@ class OutputOrder:
 
         If a reader at home keeps that waiting, `on_stall` is called first.
         """
+        if self._terminals:  # a kernel thread passes their output on, for which poll(2) waits and epoll(7) does not
+            readable(list(self._terminals), 0)
         if not (self._tasks or self._ready() or self._must_wait(wanted)):
             self._forget_written()
             go_on()
