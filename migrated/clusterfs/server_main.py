@@ -43,6 +43,8 @@ class ServerSpec(msgspec.Struct):
     port: int
     etc_dir: str
     same_people: SamePeople = False
+    run_dir: str = ""
+    """The daemon mounts /mfs and the hpc tree below it, perhaps after a client has connected.  Neither is exported."""
 
 
 def main() -> int:
@@ -73,6 +75,7 @@ def main() -> int:
 
 def _serve(client: FilesClient, first_id: int, spec: ServerSpec) -> int:
     options = ServerConfig(ServerMode.CLUSTER, max_write=MAX_WRITE_BYTES, first_id=first_id, node=spec.node)
-    end = serve(client.stream, Export(for_everybody=AccountRule(spec.node, client.node, spec.same_people)), options)
+    export = Export(for_everybody=AccountRule(spec.node, client.node, spec.same_people), unmounted=spec.run_dir)
+    end = serve(client.stream, export, options)
     log.info("mfs.client_gone", extra={"node": client.node, "why": end.value})
     return 0

@@ -157,6 +157,7 @@ class ClusterFiles:
             port=node.config.network.mfs_port,
             etc_dir=str(node.paths.etc_dir),
             same_people=node.config.accounts.same_people,
+            run_dir=str(node.paths.run_dir),
         )
 
     def _publish_nodes(self) -> None:

@@ -63,6 +63,8 @@ class Export:
     The server takes on `credentials`, or keeps its own if that is None. With `for_everybody` it can act as any
     requesting user, and keeps only the capabilities needed for that and for file access. The caller must make sure that
     `pid` is not reused, by holding a pidfd or by being in charge of that deputy.
+
+    `unmounted`: a directory below which no mount is exported, not even a later one.
     """
 
     pid: int | None = None
@@ -70,6 +72,7 @@ class Export:
     credentials: Credentials | None = None
     for_everybody: AccountRule | None = None
     hidden_types: frozenset[str] = field(default=HIDDEN_TYPES)
+    unmounted: str = ""
 
     def enter(self) -> tuple[int, bool]:
         """Enter the export for good. Returns an O_PATH descriptor of its root, and whether close() can report errors.
@@ -87,6 +90,9 @@ class Export:
                 os.chdir("/")
             _isolate_tree(os.path.join(".", self.root.lstrip("/")))
             types = _hide(proc_fd, self.hidden_types)
+            if self.unmounted:
+                fs_syscalls.mount(self.unmounted, self.unmounted, None, fs_syscalls.MS_BIND)
+                fs_syscalls.mount("none", self.unmounted, None, fs_syscalls.MS_PRIVATE)
             root_fd = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
             os.fchdir(fds_fd)
         finally:

@@ -101,6 +101,17 @@ def test_a_declared_user_has_only_the_permissions_of_the_remote_account(declared
     assert "No such file" in says(home, f"ls /mfs/2{MOUNT_POINT}/nodes")
 
 
+def test_a_node_does_not_export_an_mfs_that_it_has_mounted_later(everywhere: Cluster) -> None:
+    home, other, _ = everywhere.nodes.values()
+    other.run(["umount", "--lazy", MOUNT_POINT])
+    other.wait_for(partial(shows_all, other), "its new mount")
+    assert says(home, f"ls -A /mfs/2{MOUNT_POINT} /mfs/2/run/openmosix/hpc").split() == [
+        "/mfs/2/run/openmosix/hpc:",
+        f"/mfs/2{MOUNT_POINT}:",
+    ]
+    assert "No such file" in says(home, f"ls /mfs/2{MOUNT_POINT}/nodes")
+
+
 def test_a_program_that_walks_the_root_stays_on_its_node(everywhere: Cluster) -> None:
     home, host = everywhere.nodes[1], everywhere.nodes[2]
     # Of the directories that the nodes share with this machine, which are large, none is entered.
