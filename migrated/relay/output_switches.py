@@ -17,6 +17,7 @@ from migrated.core.recall import Cause
 from migrated.core.syscall_rules import OPEN_FOR_OUTPUT
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall, answer
+from migrated.probe.blocked_reads import OWN_TERMINAL
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Confirmation
 from migrated.relay.needless_calls import NeedlessCalls
@@ -24,7 +25,6 @@ from migrated.relay.output_order import Output
 
 _MARKED_MAX: Final = 256
 """The tunnel is one output, but each of its sockets has an inode."""
-_DEV_TTY: Final = os.makedev(5, 0)
 _HoldForRecall = Callable[[int, InterceptedCall, Cause, str], None]
 
 
@@ -126,7 +126,7 @@ class OutputSwitches:
                 status, slave = stat_cached(path), os.fstat(self._relays.slave)
                 output = next((relay.source for relay in self._relays if relay.spec.is_terminal), None)
                 if (status.st_dev, status.st_ino) != (slave.st_dev, slave.st_ino):
-                    return output if status.st_rdev == _DEV_TTY else None, None
+                    return output if status.st_rdev == OWN_TERMINAL else None, None
                 if output is None:
                     return None, None
             unless_kept.pop_all()
