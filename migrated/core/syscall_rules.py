@@ -32,6 +32,9 @@ OUTPUT_SWITCH: Final = 0x6F4F
 """An ioctl(2) of the hooks, before they let a process write to a pipe, socket or terminal that lacks the next bit."""
 OPEN_FOR_OUTPUT: Final = 0o2000
 """A bit of the mode (S_ISGID) that the guest shim sets in answer to that.  The hooks hide it from the program."""
+INPUT_LOOK: Final = 0x6F50
+"""An ioctl(2) of the hooks, before a call that can find an input empty.  The third argument is the number of read,
+poll, select or epoll_wait, and the next two are its first arguments."""
 OWN_CODE: Final = (range(1), range(0x5555, 0x6600))
 """The upper halves of the addresses at which Linux loads a program, but no library: one that has a fixed address, and
 one that is position independent and has a loader.  Source: ELF_ET_DYN_BASE, with up to 32 random bits."""

@@ -12,6 +12,7 @@ from migrated.core import ioctl_requests
 from migrated.core.inet_options import IPV6, SOCKET, OptionHandling, OptionId, options_with
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import (
+    INPUT_LOOK,
     INT,
     OFFSET_QUESTION,
     OUTPUT_SWITCH,
@@ -282,7 +283,7 @@ _IOCTL: Final = ByArgument(
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
         (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD
         (*ioctl_requests.CLONING, *ioctl_requests.ALLOCATING, OFFSET_QUESTION): AT_HOME,
-        (OUTPUT_SWITCH,): EMULATED,
+        (OUTPUT_SWITCH, INPUT_LOOK): EMULATED,
         (SEEK_IN_LOG,): Recall(Cause.NAMESPACE, "seek in a log whose offset another process shares"),
         (0x5452,): _SIGNAL_DRIVEN,  # FIOASYNC
     },

@@ -24,7 +24,7 @@ from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
 from migrated.probe.maps import read_threads
 from migrated.probe.progress import STALL_S, Gauge, Stalled, unless_stalled
-from migrated.relay.messages import ConfirmOutput
+from migrated.relay.messages import ConfirmInput, ConfirmOutput
 from migrated.wire.fork_messages import ForkWanted, GroupWanted
 from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
@@ -89,6 +89,7 @@ class HomeDispatcher:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(home.relays.handles, home.relays.handle)
         self._add((ConfirmOutput,), partial(home.relays.confirm, session.link))
+        self._add((ConfirmInput,), partial(home.relays.confirm_input, session.link))
         self._add(_BODY_EVENTS, home.events.put_nowait)
         self._add((BodyAsleep, BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
         self._add((ForkWanted, GroupWanted), self._answer_fork)

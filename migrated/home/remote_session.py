@@ -73,7 +73,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     session.mapped = mapped
     parts = [part for part in session.serving.enter(kind.serving(session) for kind in home.kinds) if part is not None]
     for_server = [end for part in parts for end in part.sockets]
-    keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
+    keep = {home.lock.fd, *invalidations.for_server, *(end.fileno() for end in for_server)}
     if (undo := _begin_undo_log(home)) is not None:
         session.undo, keep = undo, keep | undo.for_server
     session.failed_write = (failed := FailedWrites()).of(SOLE_JOB)

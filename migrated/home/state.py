@@ -331,6 +331,7 @@ class HomeState:
     ) -> Iterator[None]:
         """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
         self.relays.attach(session.link.post, self.recall_needed.set)
+        session.link.updates = self.relays.inputs.updates
         if session.destination.processor is not None:
             self.description.processors.add(session.destination.processor)
         if session.undo is not None:

@@ -36,7 +36,7 @@ class Site(NamedTuple):
     `check`: the next instruction if it is the usual test for an error, and is reached only from here; or else empty.
     The site behind a call of glibc's __syscall_cancel_arch has no `call`.  Its `check` is an instruction there,
     and `load_number` an instruction that puts the number into rax again.
-    With `descriptor_register`, `call` is only an instruction near the start of a function; see function_starts.py.
+    With `arguments`, `call` is only an instruction near the start of a function; see function_starts.py.
     """
 
     address: int
@@ -44,7 +44,7 @@ class Site(NamedTuple):
     call: bytes
     check: bytes
     load_number: bytes = b""
-    descriptor_register: int = Register.NONE
+    arguments: tuple[int, ...] = ()
 
     @property
     def end(self) -> int:

@@ -6,6 +6,7 @@ description of the process itself: callers pass in separate descriptions.
 """
 
 import asyncio
+import contextlib
 import errno
 import fcntl
 import math
@@ -14,6 +15,8 @@ import select
 from collections import deque
 from collections.abc import Callable
 
+from migrated.linux.poll import readable
+from migrated.relay.input_order import InputOrder
 from migrated.relay.messages import Broken, Data, EndOfInput, Taken
 from migrated.relay.output_order import OutputOrder
 from migrated.relay.reopen import read_nonblocking
@@ -42,6 +45,7 @@ class Source:
         self.fd = fd
         self._post = post
         self._order = post if isinstance(post, OutputOrder) else None
+        self._inputs: InputOrder | None = None
         self._was_full = False
         self._terminal = terminal
         self._window_bytes = WINDOW_BYTES if terminal else BULK_WINDOW_BYTES
@@ -51,6 +55,22 @@ class Source:
         self.ended = False
         self._loop = asyncio.get_running_loop()
         self._update()
+
+    def join(self, inputs: InputOrder) -> None:
+        """At home: be read in order with the body's other inputs."""
+        self._inputs = inputs
+        inputs.watch(self)
+
+    def catch_up(self) -> bool:
+        """See `Input`."""
+        while self._may_read() and self._read_once():
+            pass
+        return self.has_unsent
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether data, or the end of file, is waiting in the descriptor."""
+        return not self.ended and bool(readable([self.fd], 0))
 
     def taken(self, count: int) -> None:
         """Open the window by `count` bytes, which the Sink has acknowledged."""
@@ -120,6 +140,8 @@ class Source:
         return BULK_WINDOW_BYTES  # more than the default buffer of a socket or terminal
 
     def _update(self) -> None:
+        if self.ended and self._inputs is not None:
+            self._inputs.unwatch(self)
         wanted = self._may_read()
         self._was_full |= self._in_flight >= self._window_bytes
         if wanted == self._watched:
@@ -143,15 +165,16 @@ class Source:
     def _read_once(self) -> bool:
         if self._order is not None:
             self._order.note_read(self)
-        try:
-            data = self._read()
-        except BlockingIOError, InterruptedError:
-            self._was_full = False
-            return False
-        if data:
-            self._deliver(data)
-        else:
-            self._at_end()
+        with contextlib.nullcontext() if self._inputs is None else self._inputs.reading(self):
+            try:
+                data = self._read()
+            except BlockingIOError, InterruptedError:
+                self._was_full = False
+                return False
+            if data:
+                self._deliver(data)
+            else:
+                self._at_end()
         self._update()
         return bool(data)
 
@@ -199,6 +222,11 @@ class Sink:
         self._buffer.append(data)
         self._empty.clear()
         self._writable()
+
+    def write_queued(self) -> None:
+        """Write now as much of the queue as fits."""
+        if self._buffer:
+            self._writable()
 
     def watch_readers(self) -> None:
         """For a pipe: notice at once when its last reader closes, not only at the next write.  Idempotent."""

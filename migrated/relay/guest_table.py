@@ -43,6 +43,8 @@ class GuestRelays:
         self.by_number: dict[int, GuestRelay] = {}
         self.acceptors: list[Acceptor] = []
         self.shared_input = SharedInput()
+        self.on_input_queued: Callable[[], None] = lambda: None
+        """Called when input does not fit into the body's end."""
         self.slave = -1
         self.master = -1
 
@@ -102,6 +104,8 @@ class GuestRelays:
                 if relay is not None and relay.sink is not None:
                     self.shared_input.served(number)
                     relay.sink.data(data)
+                    if not relay.sink.is_written:
+                        self.on_input_queued()
             case Taken(relay=number, count=count):
                 relay = self.by_number.get(number)
                 if relay is not None and relay.source is not None:

@@ -14,18 +14,23 @@ from collections.abc import Callable, Container, Iterator
 
 from migrated.core.recovery.treatment import Treatment
 from migrated.linux.syscalls import copy_descriptor
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.probe.blocked_reads import ONCE_READABLE_BYTES
 from migrated.probe.fd_kinds import DescriptorKind
 from migrated.probe.pipe_peers import OtherEnds, flags_elsewhere, is_only_awaited
 from migrated.probe.tree import Survey
 from migrated.relay import treatments
 from migrated.relay.ends import WIDE_PIPE_BYTES, Post, Sink
 from migrated.relay.home_end import HomeRelay
+from migrated.relay.input_order import InputOrder
 from migrated.relay.messages import (
     Broken,
     Confirmation,
+    ConfirmInput,
     ConfirmOutput,
     Data,
     EndOfInput,
+    InputConfirmed,
     InputWanted,
     OutputConfirmed,
     PeekedInputRead,
@@ -55,6 +60,7 @@ class HomeRelays:
         self.relays: list[HomeRelay] = []
         self.other_ends: dict[str, OtherEnds] = {}
         """By key: the processes outside the tree that hold the same pipe or socket."""
+        self.inputs = InputOrder()
         self.post: Post = _discard
         self.call_home: Callable[[], None] | None = None
         """Requests a recall of the process; None if a recall would not help."""
@@ -182,6 +188,15 @@ class HomeRelays:
             self._stop_confirming()
             self._confirming = asyncio.create_task(self._confirm_later(link, request.number), name="confirmation")
 
+    def confirm_input(self, link: MessageLink, request: ConfirmInput) -> None:
+        """Answer after all waiting input.  A look at a shared input that has data counts as a wait in poll(2)."""
+        assert isinstance(link.order, InvalidationOrder)
+        for relay in filter(None, map(self.find, request.empty)):
+            if relay.source is not None and relay.source in self.inputs and relay.source.has_unsent:
+                self.handle(InputWanted(relay.number, ONCE_READABLE_BYTES, is_polling=True))
+        left = self.inputs.confirm(link.order.input)
+        link.post(InputConfirmed(request.number, left + [relay.number for relay in self.relays if relay.front]))
+
     async def _confirm_later(self, link: MessageLink, number: int) -> None:
         """A reader may itself be waiting for the action that is held back.  Only at home is that no deadlock."""
         is_written = await self.written(_WIDEN_AFTER_S) or self.widen(WIDE_PIPE_BYTES)
@@ -288,6 +303,7 @@ class HomeRelays:
             relay.source = relay.sink = None
             front = unread.get(relay.number, b"")
             relay.front = b"" if relay.fits_in_spec(front) else front
+        self.inputs.close()
 
     def left_behind(self, taken: Container[int]) -> None:
         """After a move to another host, release the relays that were created while away and are not in `taken`."""

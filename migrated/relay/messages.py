@@ -146,6 +146,30 @@ class OutputConfirmed(Message, tag="OutputConfirmed"):
     is_stalled: bool = False
 
 
+class ConfirmInput(Message, tag="ConfirmInput"):
+    """From the host: send all input that is waiting.  A process is about to find the relays in `empty` so."""
+
+    is_effect = False
+    number: int
+    empty: list[int]
+
+
+class InputConfirmed(Message, tag="InputConfirmed"):
+    """From home: all earlier input has been sent, except for the relays in `left`."""
+
+    is_effect = False
+    delivery = Delivery.STREAM
+    number: int
+    left: list[int]
+
+
+class InputInDoubt(Message, tag="InputInDoubt"):
+    """From home: the next message may announce input that has not been sent."""
+
+    is_effect = False
+    delivery = Delivery.STREAM
+
+
 class SocketOptions(Section):
     """The socket options of a tree that returns home, by each socket's link in /proc/PID/fd.
 

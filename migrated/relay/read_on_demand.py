@@ -25,6 +25,7 @@ from migrated.probe.blocked_reads import wanted_bytes
 from migrated.probe.maps import read_status
 from migrated.probe.sockets.state import polled
 from migrated.relay.ends import Post, Source, hung_up
+from migrated.relay.input_order import InputOrder
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
 from migrated.relay.needless_calls import catches_signals
 from migrated.relay.reopen import read_nonblocking
@@ -57,6 +58,13 @@ class OnDemand(Source):
 
     def send_announced(self) -> None:
         """Nothing is sent unasked."""
+
+    def catch_up(self) -> bool:
+        """Announce it anew, since others may have read what was announced before."""
+        self._announce_again()
+        if self._may_read() and self.has_unsent:
+            self._readable()
+        return self.has_unsent
 
     def put_off(self) -> None:
         """Leave a request for input unanswered, because the body is being recalled."""
@@ -114,6 +122,9 @@ class SharedSource(OnDemand):
 
 class TokenSource(SharedSource):
     """Reads a jobserver pipe on demand, one token per request."""
+
+    def join(self, inputs: InputOrder) -> None:
+        """A client must expect that others have taken the tokens, so they need no order."""
 
     def _take_wanted(self) -> int:
         return min(super()._take_wanted(), 1)

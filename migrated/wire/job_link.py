@@ -49,7 +49,8 @@ class JobLink(MessageLink):
         self.updates: Callable[[], Iterable[Message]] = tuple
         self.on_post = None
         self.bytes_sent = self.bytes_received = 0
-        self._links, self._standing, self._job = links, links.link, job
+        self._links, self._standing, self.job = links, links.link, job
+        self.order = links.link.order
         self._arrived: deque[bytes] = deque()
         self._next: Message | Exception | None = None
         self._receiver: tuple[Handle | None, asyncio.Future[None]] | None = None
@@ -83,10 +84,10 @@ class JobLink(MessageLink):
             self._standing.post(self._envelope(message), overtakes=overtakes)
 
     def guarding_output(self, readable: int, after: AfterOutput) -> AbstractContextManager[Callable[[Guarded], None]]:
-        return self._standing.guarding_output(readable, after, self._job)
+        return self._standing.guarding_output(readable, after, self.job)
 
     def pause_sync_points(self, *, is_paused: bool) -> None:
-        self._standing.pause_sync_points(self._job, is_paused=is_paused or self.is_closed)
+        self._standing.pause_sync_points(self.job, is_paused=is_paused or self.is_closed)
 
     async def receive(self, handle: Handle | None = None) -> Message:
         while not self._consume_arrived(handle):
@@ -113,7 +114,7 @@ class JobLink(MessageLink):
     def close(self) -> None:
         """End this job's link.  The peer still gets what was posted."""
         if not self.is_closed:
-            self._standing.post(ForJob(self._job))
+            self._standing.post(ForJob(self.job))
         self.end("it is closed")
         self.pause_sync_points(is_paused=True)
 
@@ -135,7 +136,7 @@ class JobLink(MessageLink):
     def end(self, why: str) -> None:
         """Take no further messages, and tell the peer nothing."""
         self._why_ended = self._why_ended or why
-        self._links.by_job.pop(self._job, None)
+        self._links.by_job.pop(self.job, None)
         if self._receiver is not None and not self._receiver[1].done():
             self._receiver[1].set_result(None)
 
@@ -146,7 +147,7 @@ class JobLink(MessageLink):
                 self.post(first)
         body = enclose(message)
         self.bytes_sent += len(body)
-        return ForJob(self._job, body)
+        return ForJob(self.job, body)
 
     def _consume_arrived(self, handle: Handle | None) -> bool:
         """Offer messages to `handle` until one is for the caller of `receive`.  Returns whether one is."""

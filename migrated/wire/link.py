@@ -63,7 +63,9 @@ class Link(MessageLink):
         self.certificate = b""
         """At home: the host's, which a new connection must show again."""
         self._connection = connection
-        self._order = order
+        self.order = order
+        self.job = 0
+        """The number by which MFS knows the job."""
         self._behind = WriteBarrier(order, self._write) if order is not None else None
         self.updates: Callable[[], Iterable[Message]] = tuple
         """Returns the messages that must precede every observable message."""
@@ -147,21 +149,21 @@ class Link(MessageLink):
 
     def announce(self) -> None:
         """A program can observe the next message, so that must also wait for changes that no event has reported."""
-        if self._order is not None:
-            self._order.announce()
+        if self.order is not None:
+            self.order.announce()
 
     def guarding_output(
         self, readable: int, after: AfterOutput, job: int = 0
     ) -> contextlib.AbstractContextManager[Callable[[Guarded], None]]:
         """On a host: see `SyncPoints.guarding_output`."""
-        if not isinstance(self._order, RequestOrder):
+        if not isinstance(self.order, RequestOrder):
             return contextlib.nullcontext(lambda guarded: None)
-        return self._order.sync_points.guarding_output(job, readable, after)
+        return self.order.sync_points.guarding_output(job, readable, after)
 
     def pause_sync_points(self, job: int = 0, *, is_paused: bool) -> None:
         """On a host: see `SyncPoints.pause`."""
-        if isinstance(self._order, RequestOrder):
-            self._order.sync_points.pause(job, is_paused=is_paused)
+        if isinstance(self.order, RequestOrder):
+            self.order.sync_points.pause(job, is_paused=is_paused)
 
     async def receive(self, handle: Handle | None = None) -> Message:
         """Receive the next message.  Raises LinkLost at the end of the link, and BadMessage for invalid data.

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Protocol
 
+from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.sync_points import AfterOutput, Guarded
 from migrated.wire.messages import Message
 
@@ -18,6 +19,8 @@ class MessageLink(Protocol):
     on_post: Callable[[Message], None] | None
     bytes_sent: int
     bytes_received: int
+    order: Order | None
+    job: int
 
     @property
     def is_closed(self) -> bool: ...

@@ -140,6 +140,7 @@ class ProxyConnection:
         writes = order.writes if isinstance(order, RequestOrder) else order
         self._write_behind = WriteBehind(writes) if writes is not None else None
         self._releases = order.releases if isinstance(order, RequestOrder) else None
+        self._input_marks = order.input_marks if isinstance(order, RequestOrder) else None
         self._unconfirmed: set[int] = set()
         """The RELEASEs that are answered here, but to which home replies too."""
         self._forgets_wanted: deque[int] = deque(maxlen=_FORGETS_WANTED_MAX)
@@ -436,6 +437,8 @@ class ProxyConnection:
         elif code == Extension.STALE_PAGES:
             stale = memoryview(invalidate_pages(number_in(message)))
             self._gate.drop_pages(stale, self._pending, before_next_reply=False)
+        elif code == Extension.INPUT_IN_DOUBT and self._input_marks is not None:
+            self._input_marks.doubt()
         elif code == Extension.FORGET_WANTED:
             self._forgets_wanted.append(number_in(message))
         elif code == Extension.NO_XATTRS:

@@ -110,6 +110,7 @@ def _run(
     if flushes is not None:
         flushes.watch(fuse_fd)
         poller.register(answers_fd, select.POLLIN)
+        poller.register(flushes.input_marks.proxys_end, select.POLLIN)
     fuse_mask = stream_mask = -1
     more = True
     while True:
@@ -142,6 +143,8 @@ def _run(
                     raise Ended(ProxyEndReason.STOPPED)
             elif flushes is not None and fd == flushes.asked:
                 _begin_flush(connection, fuse_fd, flushes)
+            elif flushes is not None and fd == flushes.input_marks.proxys_end.fileno():
+                flushes.input_marks.take()
             elif connection.has_room():
                 connection.take(gate.echoes.recv_into(connection.room()))
         if gate:

@@ -36,6 +36,10 @@ class Extension(enum.IntEnum):
     ECHO = 0x100000
     """The proxy echoes this once its kernel has received all earlier messages."""
 
+    # input_doubts
+    INPUT_IN_DOUBT = 0x1000A
+    """The messages that follow may tell a job of input that has not reached its host."""
+
     # prefetched_replies
     PREFETCH = 0x20000
     """A reply for which the kernel is expected to ask."""

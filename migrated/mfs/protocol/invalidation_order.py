@@ -19,6 +19,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
+from migrated.mfs.protocol.input_doubts import PendingInput
 from migrated.mfs.protocol.sequence import Counts, Order
 
 _NUMBER: Final = struct.Struct("=Q")
@@ -57,6 +58,10 @@ class InvalidationOrder(Order):
         self.server_pid = 0
         self.asked = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         """An eventfd that is readable when the shim has requested a flush."""
+        self.input = PendingInput()
+        """The other way round: it keeps file replies from overtaking the input of jobs."""
+        self.for_server = {self.asked, self.tell, self.input.unread.fileno()}
+        """The descriptors that the server needs."""
         self._shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
         self._shared[_WATCH_FD] = self._watch_fd = -1
         self._checks, self._announcements = Counts(), Counts()
@@ -119,6 +124,7 @@ class InvalidationOrder(Order):
         """In the shim: close the descriptors. Idempotent."""
         for fd in {self.asked, self.changed, self._watch_fd} - {-1}:
             os.close(fd)
+        self.input.unread.close()
         self.asked = self.changed = self._watch_fd = self._shared[_WATCH_FD] = -1
 
     def watches(self, fd: int) -> None:

@@ -13,6 +13,7 @@ import os
 import select
 from collections import deque
 
+from migrated.mfs.protocol.input_doubts import InputMarks
 from migrated.mfs.protocol.sequence import Counts, Order
 from migrated.mfs.protocol.sync_points import SyncPoints
 
@@ -33,6 +34,7 @@ class RequestOrder(Order):
         """An eventfd that is readable when the shim has requested a flush."""
         self.sync_points = SyncPoints()
         """The other way round: they keep file operations from overtaking the shim's messages."""
+        self.input_marks = InputMarks()
         self._queue = select.epoll()  # unlike a copy of /dev/fuse, it does not keep the mount alive
         self._is_unsettled = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("?")
         self._flushes: deque[tuple[int, int, int]] = deque()
@@ -41,7 +43,8 @@ class RequestOrder(Order):
     @property
     def for_proxy(self) -> set[int]:
         """The descriptors that the proxy needs."""
-        return {self.tell, self.asked, self._queue.fileno(), *self.sync_points.for_proxy}
+        marks = self.input_marks.proxys_end.fileno()
+        return {self.tell, self.asked, self._queue.fileno(), marks, *self.sync_points.for_proxy}
 
     def poll(self) -> None:
         """In the shim: request a flush if a write or a RELEASE may be outstanding.

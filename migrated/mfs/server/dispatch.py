@@ -146,6 +146,8 @@ class ServedConnection:
         if self._has_revealed:
             self._amend_dir_leases()
         messages, self._earlier = self._dir_lease_messages() + self._earlier, b""
+        if messages or replies or pushed:
+            messages = self._doubt() + messages
         return memoryview(messages + replies + pushed) if messages or pushed else replies
 
     def _amend_dir_leases(self) -> None:
@@ -282,7 +284,12 @@ class ServedConnection:
             self._amend_dir_leases()
             late += watch.take() if watch is not None else b""
             late += self._compilers.pushes.after_invalidations(late) if self._compilers is not None else b""
-        return self._dir_lease_messages() + late
+        messages = self._dir_lease_messages() + late
+        return messages and self._doubt() + messages
+
+    def _doubt(self) -> bytes:
+        watch = self.session.watch
+        return b"" if watch is None or watch.order is None else watch.order.input.doubt()
 
     def _carry_out(self, header: Header, body: memoryview) -> bool:
         session, opcode = self.session, header.opcode

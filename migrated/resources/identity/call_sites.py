@@ -5,12 +5,12 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from migrated.core.syscall_rules import is_intercepted, verdicts
-from migrated.core.syscall_table import TABLE
+from migrated.core.syscall_table import TABLE, numbers_of
 from migrated.core.x86 import Call
 from migrated.jail.standing.syscalls import childless_entry_for
 from migrated.linux.seccomp_notify import POLLS, STATS
 from migrated.patcher.cancellation import cancellation_sites, has_common_cancellation
-from migrated.patcher.function_starts import start_sites
+from migrated.patcher.function_starts import Hook, start_sites
 from migrated.patcher.library import Read, is_shared_library
 from migrated.patcher.sites import Excerpt, Site, find_sites, numbered_sites, syscall_function
 from migrated.probe.maps import Mapping
@@ -45,13 +45,24 @@ HOOKED: Final = (
 )
 """The calls that a jail may intercept, except those that their callers repeat, or make before they have a handler."""
 HOOKED_AT_COMMON_SITES: Final = HOOKED - _NEED_LIBRARY_FRAME - _CHANGE_STACK
-OUTPUTS: Final = {
-    **dict.fromkeys(("write", "__write_nocancel", "writev", "pwritev2", "sendfile", "vmsplice"), 0),
-    **dict.fromkeys(("send", "sendto", "sendmsg", "sendmmsg", "shutdown", "close", "__close_nocancel"), 0),
-    "tee": 1,
-    "splice": 2,
+_FUNCTIONS: Final = {
+    function: Hook(numbers_of(call)[0], positions)
+    for call, positions, functions in (
+        ("write", (0,), "write __write_nocancel writev pwritev2 sendfile vmsplice"),
+        ("write", (0,), "send sendto sendmsg sendmmsg shutdown close __close_nocancel"),
+        ("write", (1,), "tee"),
+        ("write", (2,), "splice"),
+        ("read", (0,), "read readv"),
+        ("recvfrom", (0, 3), "recv recvfrom"),
+        ("recvfrom", (0, 2), "recvmsg"),
+        ("ioctl", (0, 1), "ioctl"),
+        ("poll", (0, 1), "poll ppoll"),
+        ("select", (0, 1), "select pselect"),
+        ("epoll_wait", (0,), "epoll_wait epoll_pwait epoll_pwait2"),
+    )
+    for function in functions.split()
 }
-"""The functions by which a process acts on an output, and the position of its descriptor among their arguments."""
+"""The functions by which a process acts on an output, or can find an input empty: see `before_use` in translate.c."""
 _RESTORER: Final = bytes.fromhex("48c7c00f0000000f05")  # mov rax, RT_SIGRETURN; syscall
 """glibc's __restore_rt, to which signal handlers return.  It comes just before the function with rt_sigaction(2).
 
@@ -67,7 +78,7 @@ def hooked_sites(code: Mapping, read: Read) -> tuple[Excerpt, ...]:
 
 def _all_sites(text: bytes, code: Mapping, read: Read) -> list[Site]:
     sites = list(search(text, is_shared_library(code)))
-    starts = start_sites(text, code, read, OUTPUTS) if is_shared_library(code) else ()
+    starts = start_sites(text, code, read, _FUNCTIONS) if is_shared_library(code) else ()
     return sites + [one for one in starts if not any(site.address <= one.address < site.end for site in sites)]
 
 

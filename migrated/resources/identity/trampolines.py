@@ -16,7 +16,7 @@ from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
 from migrated.resources.identity.call_sites import MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN
 from migrated.resources.identity.translate import (
     AFTER_HANDLER_OFFSET,
-    BEFORE_OUTPUT_OFFSET,
+    BEFORE_FUNCTION_OFFSET,
     FAILED_OFFSET,
     MAKE_CALL_OFFSET,
 )
@@ -30,7 +30,13 @@ _PASS_STACK_AND_ADDRESS: Final = bytes.fromhex("4889e7488d35")  # mov rdi, rsp; 
 _SAVE_RESULT, _LOAD_RESULT = bytes.fromhex("4989c3"), bytes.fromhex("4c89d8")  # mov r11, rax; mov rax, r11
 _IF_NOT, _IF_NO_CARRY, _SHORT_IF_NOT, _SHORT_IF_NO_CARRY, _SHORT_JUMP = b"\x0f\x85", b"\x0f\x83", 0x75, 0x73, 0xEB
 _SKIP_RED_ZONE: Final = bytes.fromhex("4883c480")  # add rsp, -128; the called function undoes that when it returns
-_PUSH: Final[dict[int, bytes]] = {Register.RDI: b"\x57", Register.RSI: b"\x56", Register.RDX: b"\x52"}
+_PUSH: Final[dict[int, bytes]] = {
+    Register.RDI: b"\x57",
+    Register.RSI: b"\x56",
+    Register.RDX: b"\x52",
+    Register.RCX: b"\x51",
+}
+_PUSH_CONSTANT: Final = b"\x68"
 _SHORT: Final = struct.Struct("=Bb")
 
 
@@ -40,8 +46,8 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     All addresses count from the start of the pages that hold translate.c.
     """
     behind = site.address + len(site.call)
-    if site.descriptor_register:
-        return site.address, _before_output(site, at)
+    if site.arguments:
+        return site.address, _before_function(site, at)
     if site.number == RT_SIGRETURN:
         return site.address, _before_sigreturn(site, at, bitmap)
     if site.number in REPLACED or (not site.check and site.number in (ANY_NUMBER, *MAY_BLOCK)):
@@ -60,10 +66,11 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     return behind, code + relative(JUMP, at + len(code), behind + len(site.check))
 
 
-def _before_output(site: Site, at: int) -> bytes:
-    """Passes translate.c the descriptor, and then goes on with the function."""
-    code = _SKIP_RED_ZONE + _PUSH[site.descriptor_register]
-    code += relative(CALL, at + len(code), BEFORE_OUTPUT_OFFSET)
+def _before_function(site: Site, at: int) -> bytes:
+    """Passes translate.c the number and two arguments, and then goes on with the function."""
+    code = _SKIP_RED_ZONE + _PUSH[site.arguments[-1]] + _PUSH[site.arguments[0]]
+    code += _PUSH_CONSTANT + site.number.to_bytes(4, "little")
+    code += relative(CALL, at + len(code), BEFORE_FUNCTION_OFFSET)
     code += relocate(site.call, site.address, at + len(code))
     return code + relative(JUMP, at + len(code), site.end)
 

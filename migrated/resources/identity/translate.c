@@ -1,7 +1,7 @@
 /* Runs inside a process. It gives each file the identity that it has at home, in place of the stat(2) system calls, and
  * repeats the calls that have failed with EINTR only because they were intercepted. It also applies the flags of home's
  * mounts, corrects the offsets of logs, has the guest shim examine the lookups that no mount in the jail can cover, and
- * tells the guest shim before the process changes to another output.
+ * tells the guest shim before the process changes to another output, or takes an input for empty.
  *
  * Freestanding and position independent. call_hooks.py redirects the calls here and writes the table, which is empty at
  * home. `translate` does what Identities.at_home in core/devices.py does. The code takes no lock and preserves the
@@ -25,6 +25,8 @@ enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, EALREADY = 114, EINPROGRESS = 115 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x5422, TCSETSF2 = 0x542D, SIGTTOU = 22 };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000, SOCKET = 0140000, DEVICE = 0020000 };
+enum { READ = 0, WRITE = 1, RECVFROM = 45, EPOLL_WAIT = 232, FIONREAD = 0x541B };
+enum { OWN_INPUT_COMPLETE = 1, ALL_INPUT_COMPLETE = 2 }; /* as in relay/input_looks.py */
 enum { TTY_MAJOR = 5, PTS_MAJOR = 136 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
@@ -34,6 +36,7 @@ enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devi
 #define OFFSET_QUESTION 0xC0086F4D                            /* as in core/syscall_rules.py */
 #define SEEK_IN_LOG 0x6F4E                                    /* as in core/syscall_rules.py */
 #define OUTPUT_SWITCH 0x6F4F                                  /* as in core/syscall_rules.py */
+#define INPUT_LOOK 0x6F50                                     /* as in core/syscall_rules.py */
 #define OPEN_FOR_OUTPUT 02000                                 /* as in core/syscall_rules.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
@@ -42,7 +45,7 @@ struct row { word device, inode, home_device, home_inode; };
 struct table { word generation, served, asks, count; struct row rows[]; };
 struct registers { long rax, rdi, rsi, rdx, r10, r8, r9, r11; };
 struct stat { word device, inode, links; unsigned mode, owners[3]; word special, bytes, block_bytes, blocks; long atime, rest[8]; };
-struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[7]; unsigned special[2], major, minor; };
+struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, atime_ns, times[4], mtime, mtime_ns; unsigned special[2], major, minor; };
 union whole_statx { struct statx status; char bytes[256]; };
 struct statfs { long type, sizes[9], flags, spare[4]; };
 struct sembuf { short number, change, flags; };
@@ -357,13 +360,44 @@ static word peek(long fd, union whole_statx *found) {
 }
 
 /* Waits for the guest shim, unless it has marked the file: see relay/output_switches.py. */
-__attribute__((used)) static void announce_output(int fd) {
+static void announce_output(int fd) {
     union whole_statx found;
-    word device = table.count ? peek(fd, &found) : 0;
+    word device = peek(fd, &found);
     if (!device || !may_be_output(device, found.status.mode) || found.status.mode & OPEN_FOR_OUTPUT) return;
     unsigned major = found.status.special[0], minor = found.status.special[1];
     if ((found.status.mode & TYPE) == DEVICE && major != PTS_MAJOR && (major != TTY_MAJOR || minor)) return;
     if (promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR)) promptly(IOCTL, fd, OUTPUT_SWITCH, 0);
+}
+
+/* Whether a read or an FIONREAD is about to find a pipe or socket empty, and not to wait. */
+static int finds_nothing(int fd, int never_waits) {
+    union whole_statx found;
+    int bytes = 0;
+    word device = peek(fd, &found), type = found.status.mode & TYPE;
+    if (!device || device == table.served || (type != FIFO && type != SOCKET)) return 0;
+    if (!never_waits && !(promptly(FCNTL, fd, F_GETFL, 0) & O_NONBLOCK)) return 0;
+    return !promptly(IOCTL, fd, FIONREAD, (long)&bytes) && !bytes;
+}
+
+/* Waits for the guest shim, unless it has marked the job's input as complete: see relay/input_looks.py. An epoll set has
+ * no input that others share. */
+static void announce_look(long number, long first, long second) {
+    union whole_statx proc;
+    struct registers mark = {STATX, AT_FDCWD, (long)"/proc", AT_STATX_DONT_SYNC, 0, (long)&proc, 0, 0};
+    if (!call(&mark, HOOK_MARK)) {
+        long level = (proc.status.atime - proc.status.mtime) * 1000000000 + proc.status.atime_ns - proc.status.mtime_ns;
+        if (level == ALL_INPUT_COMPLETE || (level == OWN_INPUT_COMPLETE && number == EPOLL_WAIT)) return;
+    }
+    struct registers question = {IOCTL, -1, INPUT_LOOK, number, first, second, 0, 0};
+    while (call(&question, 0) == -EINTR) continue;
+}
+
+/* Called before a function of the C library that amounts to the call `number`: see call_sites.py. */
+__attribute__((used)) static void before_use(long number, long first, long second) {
+    if (!table.count || (number == IOCTL && (unsigned)second != FIONREAD)) return;
+    if (number == WRITE) announce_output(first);
+    else if (number != READ && number != RECVFROM && number != IOCTL) announce_look(number, first, second);
+    else if (finds_nothing(first, number == IOCTL || (number == RECVFROM && second & MSG_DONTWAIT))) announce_look(READ, (int)first, 0);
 }
 
 /* Whether the descriptor writes to a log with a shared offset. The filter does not know the numbers of duplicates. */
@@ -433,10 +467,10 @@ __attribute__((naked)) void make_call(void) { WITH_REGISTERS(call_as_at_home); }
 /* Called after an open, or a system call that has failed, with its number in rax and its result in r11. */
 __attribute__((naked)) void failed(void) { WITH_REGISTERS(after_call_in_library); }
 
-/* Called at the start of a function that writes to a descriptor or closes it. The caller has stepped over the red zone,
- * and pushed the descriptor. Only the flags change. */
-__attribute__((naked)) void before_output(void) {
+/* Called at the start of a function. The caller has stepped over the red zone, and pushed the arguments of `before_use`.
+ * Only the flags change. */
+__attribute__((naked)) void before_function(void) {
     __asm__("push %r11; push %r10; push %r9; push %r8; push %rdi; push %rsi; push %rdx; push %rcx; push %rax\n"
-            "mov 80(%rsp), %edi; call announce_output\n"
-            "pop %rax; pop %rcx; pop %rdx; pop %rsi; pop %rdi; pop %r8; pop %r9; pop %r10; pop %r11; ret $136");
+            "mov 80(%rsp), %rdi; mov 88(%rsp), %rsi; mov 96(%rsp), %rdx; call before_use\n"
+            "pop %rax; pop %rcx; pop %rdx; pop %rsi; pop %rdi; pop %r8; pop %r9; pop %r10; pop %r11; ret $152");
 }

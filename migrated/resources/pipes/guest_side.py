@@ -4,24 +4,27 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Collection
 
-from migrated.core.syscall_rules import OUTPUT_SWITCH
+from migrated.core.syscall_rules import INPUT_LOOK, OUTPUT_SWITCH
 from migrated.core.x86 import Call
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.relay.ends import Post, Sink
 from migrated.relay.guest_end import GuestRelay
+from migrated.relay.input_looks import InputLooks
+from migrated.relay.messages import InputConfirmed, InputInDoubt
 from migrated.relay.output_switches import OutputSwitches
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.pipes.internal import filled_pipes, read_pipes
 from migrated.resources.pipes.messages import InternalPipes, PacketPipes
-from migrated.wire.messages import Captured
+from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
 
 
 class GuestPipes(GuestSide):
-    """It also keeps the order of all outputs, most of which are pipes."""
+    """It also keeps the order of all inputs and outputs, most of which are pipes."""
 
+    handles = (InputConfirmed, InputInDoubt)
     relayed = ("pipe",)
     syscalls = (Call.IOCTL,)
 
@@ -29,7 +32,8 @@ class GuestPipes(GuestSide):
         super().__init__(guest, arrival)
         self._relays = guest.relays.by_number
         self._switches = OutputSwitches(guest.relays, guest.recall)
-        self.emulators.append(self._switches)
+        self._looks = InputLooks(guest.relays, guest.link, guest.recall)
+        self.emulators += self._switches, self._looks
         for spec in arrival.prepare.relays:
             if spec.kind == "pipe":
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
@@ -37,12 +41,21 @@ class GuestPipes(GuestSide):
     def at_barrier(self, arrival: Arrival) -> None:
         self.guest.outputs.serve(self.guest.cleanup)
         self.guest.cleanup.callback(self._switches.close)
+        self.guest.cleanup.callback(self._looks.close)
         restore_packets(arrival.prepare.section(PacketPipes).packet_pipes, arrival.host_pids)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if is_switch := call.integer(1) == OUTPUT_SWITCH:
+        if call.integer(1) == OUTPUT_SWITCH:
             self._switches.take(listener, call)
-        return is_switch
+        elif call.integer(1) == INPUT_LOOK:
+            self._looks.take(listener, call)
+        else:
+            return False
+        return True
+
+    def handle(self, message: Message) -> None:
+        assert isinstance(message, InputConfirmed | InputInDoubt)
+        self._looks.handle(message)
 
     async def frozen(self) -> None:
         self._switches.remove_marks()

@@ -57,6 +57,7 @@ class HomePipes(HomeSide):
                 relay.attach_sink(PacketSink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
             if relay.inward:
                 relay.source = relay.pipe_source(post, home.relays.call_home)
+                relay.source.join(home.relays.inputs)
         yield
 
     def save_originals(self, captured: Captured, states: Mapping[int, BodyState]) -> str:

@@ -73,6 +73,7 @@ class HomeSockets:
             paused=True,
             call_home=None if _leads_to_nscd(relay) else self._table.call_home,
         )
+        relay.source.join(self._table.inputs)
 
     def _accepted(self, listener: int, client: socket.socket) -> None:
         relay = self._keep(random.randrange(FIRST_NEW, LAST_NEW), client)

@@ -10,6 +10,7 @@ from omlab.node import DAEMON_LOG
 from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, ask, migrate, start
 from tests.e2e.moves.test_c_libraries import built
 from tests.e2e.order import crossing_daemon
+from tests.e2e.order.delays import DELAYS
 from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play, play_on_tour
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.disks import cover_tmp
@@ -120,6 +121,9 @@ def test_only_a_job_that_changes_its_output_without_pause_comes_home(lab, step, 
     [
         ("announced signal", "0 incomplete, away"),
         ("announced semaphore", "0 incomplete, away"),
+        ("shared select", "0 then 4, at home"),
+        ("shared FIONREAD", "0 then 4, at home"),
+        ("shared read", "0 then 4, at home"),
         ("polled poll", "1 ready, one two away"),
         ("polled select", "1 ready, one two at home"),
         ("polled wait", "1 ready, one two at home"),
@@ -128,6 +132,24 @@ def test_only_a_job_that_changes_its_output_without_pause_comes_home(lab, step, 
 )
 def test_input_is_there_when_the_turn_is_and_has_one_reader(lab, case, expected):
     assert lab.nodes[1].run([PYTHON, "-S", "/tmp/order/inputs.py", *case.split()], user="om").stdout == f"{expected}\n"
+
+
+@pytest.mark.parametrize(
+    ("case", "delay"),
+    [
+        ("file read 100", "home shim"),
+        ("file epoll 100", "guest shim"),
+        ("pipe poll 262144", "home shim"),  # more than the host's pipe holds
+        slow("file select 262144", "guest shim"),
+        slow("pipe FIONREAD 262144", "guest shim"),
+        slow("file read 262144", "FUSE proxy"),
+    ],
+)
+def test_a_look_that_does_not_wait_finds_announced_input(lab, case, delay):
+    home = lab.nodes[1]
+    command = PYTHON, "-S", "/tmp/order/inputs.py", "overtaken", *case.split()
+    with start(home, *command, user="om") as job, DELAYS[delay](home, [lab.nodes[2]]):
+        assert ask(job, "") == "0 incomplete, away"
 
 
 @pytest.mark.slow

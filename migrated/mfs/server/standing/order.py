@@ -12,14 +12,14 @@ _PATH_BYTES: Final = 4096
 
 
 class StandingOrder(SearchingOrder):
-    """The server needs the descriptors `for_server`.  `renames` is readable when `take_renamed` has a path."""
+    """`renames` is readable when `take_renamed` has a path."""
 
     _LEASE_S = LONG_LEASE_S
 
     def __init__(self, mapped: MappedForWriting) -> None:
         super().__init__(self._LEASE_S, mapped)
         self.renames, self._servers_end = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        self.for_server = {self.asked, self.tell, self._servers_end.fileno()}
+        self.for_server.add(self._servers_end.fileno())
 
     def tell_renamed(self, path: bytes) -> None:
         """In the server: a directory that the host knows has got this path, or the path was removed."""

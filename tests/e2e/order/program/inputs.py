@@ -8,16 +8,17 @@ import select
 import signal
 import subprocess
 import sys
+import termios
 import time
 
-_BLOCKS, _BLOCK_BYTES = 20, 200_000
+_BLOCKS, _BLOCK_BYTES, _PIPE_BYTES = 20, 200_000, 1 << 16
 reader, writer = os.pipe()
 (asked, ask), (told, tell) = os.pipe(), os.pipe()
 
 
-def _start(work, *closed):
+def _start(work, *closed, only_here=()):
     if not (child := os.fork()):
-        for fd in (ask, told, writer):
+        for fd in (ask, told, writer, *only_here):
             os.close(fd)
         _say("ready")
         os.read(asked, 1)
@@ -83,6 +84,70 @@ def announced(turn):
         os.write(writer, bytes(_BLOCK_BYTES))
         os.kill(child, signal.SIGUSR1) if turn == "signal" else semaphore.release()
     _finish(child, _hear(), "incomplete,")
+
+
+def _is_ready(look):
+    if look == "FIONREAD":
+        return any(fcntl.ioctl(reader, termios.FIONREAD, bytes(4)))
+    if look == "select":
+        return bool(select.select([reader], [], [], 0)[0])
+    (poll := getattr(select, look)()).register(reader, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _found(look):
+    """All that there is by this look."""
+    if look == "read":
+        return _available()
+    return b"".join(os.read(reader, 1 << 20) for _ in iter(lambda: _is_ready(look), False))
+
+
+def overtaken(turn, look, block_bytes):
+    """The child expects a whole block when it has the turn.  Until then it reads only what a pipe cannot hold."""
+    name, size, (turns, give_turn) = f"/tmp/turn{os.getpid()}-%d", int(block_bytes), os.pipe()
+
+    def work():
+        read_bytes = incomplete = 0
+        for number in range(1, _BLOCKS + 1):
+            os.set_blocking(reader, True)
+            _say("next")
+            while (excess := number * size - read_bytes - _PIPE_BYTES) > 0:
+                read_bytes += len(os.read(reader, min(excess, select.PIPE_BUF)))
+            while not (os.path.exists(name % number) if turn == "file" else os.read(turns, 1)):
+                pass
+            read_bytes += len(_found(look))
+            incomplete += read_bytes < number * size
+            while read_bytes < number * size:
+                read_bytes += len(_found(look))
+        return incomplete
+
+    child = _start(work, reader, turns, only_here=[give_turn])
+    print("ready", flush=True)
+    input()
+    os.write(ask, b"a")
+    for number in range(1, _BLOCKS + 1):
+        _hear()
+        time.sleep(0.003)
+        os.write(writer, bytes(size))
+        os.mkdir(name % number) if turn == "file" else os.write(give_turn, b"t")
+    _finish(child, _hear(), "incomplete,")
+
+
+def shared(look):
+    """The parent could read the pipe too."""
+
+    def work():
+        before = _found(look)
+        _say("looked")
+        os.read(asked, 1)
+        return f"{len(before)} then {len(_found(look))},"
+
+    child = _start(work)
+    os.write(ask, b"a")
+    _hear()
+    os.write(writer, b"data")
+    os.write(ask, b"a")
+    _finish(child, _hear())
 
 
 def polled(how):

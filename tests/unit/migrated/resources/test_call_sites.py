@@ -3,7 +3,7 @@
 import pytest
 
 from migrated.patcher.cancellation import cancellation_sites
-from migrated.patcher.function_starts import start_site
+from migrated.patcher.function_starts import Hook, start_site
 from migrated.patcher.library import library_code
 from migrated.probe.maps import Mapping
 from migrated.resources.identity.call_sites import covers_library, hooked_sites, search
@@ -104,7 +104,7 @@ def test_only_a_glibc_that_is_understood_is_covered(code, is_covered):
 )
 def test_where_a_hook_can_precede_a_function(code, position, address):
     text = bytes.fromhex(code)
-    site = start_site(text, range(len(text)), position)
+    site = start_site(text, range(len(text)), Hook(1, (position,)))
     assert (site and site.address) == address
 
 
