@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from migrated.core import offset_uses
+from migrated.core import offset_uses, unhooked_calls
 from migrated.core.descriptor_uses import BY_ARGUMENT, INDIRECT
 from migrated.core.memory_uses import FEWER_ADDRESSES, NESTED, REGISTERS
 from migrated.core.page_runs import Run
@@ -73,6 +73,7 @@ class _Instruction(NamedTuple):
 
 _Code = tuple[_Instruction, ...]
 _ALLOWED: Final = (_Instruction(_RETURN, ALLOW),)
+_IN_PAGE: Final = _Instruction(_AND, PAGE_BYTES - 1)
 # Jumps to the two blocks at the end of the program, until their distances are known.
 _TO_OWN_IDS: Final = (_Instruction(_JUMP, -1),)
 _INTERCEPTED: Final = (_Instruction(_JUMP, -2),)
@@ -142,6 +143,23 @@ def watching_offsets(descriptors: Sequence[int], logs: Sequence[int]) -> bytes:
     return _pack(code)
 
 
+@functools.cache
+def watching_unhooked(*, is_anywhere: bool) -> bytes:
+    """Like `watching`, for the calls of `unhooked_calls` that come from OWN_CODE, or else from anywhere."""
+    notify = (_Instruction(_RETURN, NOTIFY),)
+    code = notify if is_anywhere else _if_own_code(notify)
+    at_hook = _if_equal(_ADDRESS_AT, HOOK_PAGE_OFFSET, (_Instruction(_JUMP, len(code)),), _IN_PAGE)
+    then = _unless_injected((*_if_marked(HOOK_MARK, at_hook), *code))
+    watch = _if_called(unhooked_calls.LOOKS, then)
+    for call, commands in unhooked_calls.COMMANDS.items():
+        watch += _if_called([call], _if_among(_ARGUMENTS_AT + 8, commands, then))
+    for position in sorted(set(unhooked_calls.OUTPUT_POSITIONS.values())):
+        calls = [call for call, its in unhooked_calls.OUTPUT_POSITIONS.items() if its == position]
+        unless_exempt = _Instruction(_IF_EQUAL, unhooked_calls.STANDARD_OUTPUT, len(then))
+        watch += _if_called(calls, (_load_argument(position), unless_exempt, *then))
+    return _pack(watch)
+
+
 def watching_memory(ranges: Sequence[Run]) -> bytes:
     """Like `watching`, for every call that may use memory in these ranges of addresses."""
     tests = [_notify_if_within(position, ranges) for position in reversed(range(REGISTERS))]
@@ -179,7 +197,7 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     for number in range(max(TABLE) + 1):
         code = _compile(entries(number)[1], options)
         if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
-            code = (*_intercept_own_code(), *code)
+            code = (*_if_own_code(_INTERCEPTED), *code)
             if number in OPEN_FLAGS:
                 flags_at, flag = _ARGUMENTS_AT + 8 * OPEN_FLAGS[number], _Instruction(_AND, LARGE_FILE)
                 code = (*_if_equal(flags_at, LARGE_FILE, _INTERCEPTED, flag), *code)
@@ -189,11 +207,11 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     return (_Instruction(_LOAD, _NUMBER_AT), *_search(runs))
 
 
-def _intercept_own_code() -> _Code:
-    """Intercept a call that comes from OWN_CODE; otherwise fall through."""
+def _if_own_code(then: _Code) -> _Code:
+    """Run the single instruction `then` for a call that comes from OWN_CODE; otherwise fall through."""
     code = [_Instruction(_LOAD, _ADDRESS_AT + 4)]
     for part in OWN_CODE:
-        code += [_Instruction(_IF_AT_LEAST, part.start, 0, 2), _Instruction(_IF_AT_LEAST, part.stop, 1), *_INTERCEPTED]
+        code += [_Instruction(_IF_AT_LEAST, part.start, 0, 2), _Instruction(_IF_AT_LEAST, part.stop, 1), *then]
     return tuple(code)
 
 
@@ -241,8 +259,7 @@ def _own_ids(ids: Sequence[int], unborn: range) -> _Code:
 
 @functools.cache
 def _notify_unless_marked() -> _Code:
-    in_page = _Instruction(_AND, PAGE_BYTES - 1)
-    at_hook = _if_equal(_ADDRESS_AT, HOOK_PAGE_OFFSET, _allow_calls(_PASSED_IF_HOOKED), in_page)
+    at_hook = _if_equal(_ADDRESS_AT, HOOK_PAGE_OFFSET, _allow_calls(_PASSED_IF_HOOKED), _IN_PAGE)
     marked = (*_if_marked(HOOK_MARK, at_hook), *_if_marked(PASS_MARK, _allow_calls(_PASSED_IF_INJECTED)))
     return (*marked, _Instruction(_RETURN, NOTIFY))
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from migrated.core.recall import Cause
+from migrated.core.x86 import PAGE_BYTES
 
 INT: Final = 0xFFFF_FFFF
 """Rules test only the lower half of an argument register, as the kernel does for a C int."""
@@ -35,6 +36,10 @@ OPEN_FOR_OUTPUT: Final = 0o2000
 INPUT_LOOK: Final = 0x6F50
 """An ioctl(2) of the hooks, before a call that can find an input empty.  The third argument is the number of read,
 poll, select or epoll_wait, and the next two are its first arguments."""
+GUARDED: Final = 0o4000
+"""A bit of the mode (S_ISUID) of a pipe whose data stays at home until a process reads it.  The hooks hide it too."""
+GUARDED_READ: Final = 0x6F51
+"""An ioctl(2) of the hooks, before a read(2) of such a pipe.  The argument is the count, or 0 for any other use."""
 OWN_CODE: Final = (range(1), range(0x5555, 0x6600))
 """The upper halves of the addresses at which Linux loads a program, but no library: one that has a fixed address, and
 one that is position independent and has a loader.  Source: ELF_ET_DYN_BASE, with up to 32 random bits."""
@@ -127,6 +132,11 @@ def verdicts(rule: Rule) -> set[Verdict]:
 def is_intercepted(verdict: Verdict) -> bool:
     """Whether the guest shim must see a call with this verdict."""
     return verdict not in (Works.ANYWHERE, Works.AT_HOME)
+
+
+def is_of_hooks(words: Sequence[int], address: int) -> bool:
+    """Whether the hooks have made a call for their own purposes.  `address`: where its instruction ends."""
+    return (words[5], address % PAGE_BYTES) == (HOOK_MARK, HOOK_PAGE_OFFSET)
 
 
 def is_own_code(address: int) -> bool:

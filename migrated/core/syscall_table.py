@@ -12,6 +12,7 @@ from migrated.core import ioctl_requests
 from migrated.core.inet_options import IPV6, SOCKET, OptionHandling, OptionId, options_with
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import (
+    GUARDED_READ,
     INPUT_LOOK,
     INT,
     OFFSET_QUESTION,
@@ -34,8 +35,8 @@ PRIVILEGED_PID: Final = MARKER_PID + 2
 """With getsid(2) of this PID, a guest asks to come home because its new program would gain privileges there."""
 NO_EXEC_PID: Final = MARKER_PID + 3
 """The same for a new program that has loaded code from a mount that is noexec at home."""
-STATIC_PIE_PID: Final = MARKER_PID + 4
-"""The same for a new program whose lookups would not be examined."""
+UNHOOKED_PID: Final = MARKER_PID + 4
+"""The same for a new program whose calls would be neither hooked nor intercepted."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 
@@ -106,7 +107,9 @@ _GETSID: Final = ByArgument(
         (SEMAPHORE_PID,): EMULATED,
         (PRIVILEGED_PID,): Recall(Cause.SYSTEM_CALL, "start a program that gains privileges"),
         (NO_EXEC_PID,): Recall(Cause.SYSTEM_CALL, "load code from a noexec mount"),
-        (STATIC_PIE_PID,): Recall(Cause.SYSTEM_CALL, "start a static PIE whose system calls cannot be followed"),
+        (UNHOOKED_PID,): Recall(
+            Cause.SYSTEM_CALL, "start a static PIE or a program with musl, which could not be followed"
+        ),
     },
     _self_or_tree(0),
 )
@@ -283,7 +286,7 @@ _IOCTL: Final = ByArgument(
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
         (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD
         (*ioctl_requests.CLONING, *ioctl_requests.ALLOCATING, OFFSET_QUESTION): AT_HOME,
-        (OUTPUT_SWITCH, INPUT_LOOK): EMULATED,
+        (OUTPUT_SWITCH, INPUT_LOOK, GUARDED_READ): EMULATED,
         (SEEK_IN_LOG,): Recall(Cause.NAMESPACE, "seek in a log whose offset another process shares"),
         (0x5452,): _SIGNAL_DRIVEN,  # FIOASYNC
     },

@@ -130,7 +130,8 @@ class GuestCalls:
             self._lookups.add(task := asyncio.create_task(self._examine_lookup(call), name="lookup"))
             task.add_done_callback(self._lookups.discard)
         elif call is not None:
-            self._dispatch(call)
+            if not self._guest.relays.holds_unhooked(self._listener, call, partial(self._dispatch, call)):
+                self._dispatch(call)
         elif any(event & select.POLLHUP for _, event in _poll(self._listener)):
             self.close()
 
@@ -182,6 +183,8 @@ class GuestCalls:
             kind.correct_stat(pid, fields)
 
     def _dispatch(self, call: InterceptedCall) -> None:
+        if self._listener < 0:
+            return  # the jail has ended
         tracing = self._guest.tracing
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)

@@ -141,7 +141,7 @@ class Jail:
             polls=needs.intercepts_polls,
             watched_fds=needs.watched_fds,
             watched_memory=needs.watched_memory,
-            offset_watch=needs.offset_watch,
+            watches=needs.watches,
         )
         self.request(request, [*inherited.values()])
 

@@ -98,7 +98,7 @@ def launch(
     polls: bool = False,
     watched_fds: Sequence[int] = (),
     watched_memory: Sequence[Run] = (),
-    offset_watch: bytes = b"",
+    other_watches: bytes = b"",
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
 
@@ -132,7 +132,7 @@ def launch(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
         intercepted = filter_program(members, future_pids, stats=stats, polls=polls, is_root=spec.uid == 0)
-        watches = watching(watched_fds) + watching_memory(watched_memory) + offset_watch
+        watches = watching(watched_fds) + watching_memory(watched_memory) + other_watches
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watches + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

@@ -34,7 +34,7 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     polls: bool = False
     watched_fds: list[int] = []
     watched_memory: list[Run] = []
-    offset_watch: bytes = b""
+    watches: bytes = b""
     """See `JailNeeds`."""
     """See `filter_program`."""
 

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from migrated.core.page_runs import Run
+from migrated.core.syscall_filter import watching_unhooked
 from migrated.jail.standing.terminal import JobTerminal
 
 
@@ -18,6 +19,8 @@ class JailNeeds:
     """The same for these ranges of addresses."""
     offset_watch: bytes = b""
     """The result of `watching_offsets`."""
+    has_unhooked_library: bool = False
+    """A process has calls outside OWN_CODE that no hook precedes."""
     log_inodes: frozenset[int] = frozenset()
     """The logs whose offsets other processes use."""
     tracked: dict[str, int] = field(default_factory=dict)
@@ -28,3 +31,9 @@ class JailNeeds:
     """CRIU's keys of the descriptors that get the terminal."""
     job_terminal: JobTerminal | None = None
     """The terminal of a job in a standing jail."""
+
+    @property
+    def watches(self) -> bytes:
+        """The instructions that precede the jail's filter, besides those for dormant descriptors and memory."""
+        unhooked = watching_unhooked(is_anywhere=self.has_unhooked_library) if self.intercepts_stats else b""
+        return self.offset_watch + unhooked

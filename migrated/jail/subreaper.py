@@ -249,7 +249,7 @@ class Subreaper:
             polls=request.polls,
             watched_fds=request.watched_fds,
             watched_memory=request.watched_memory,
-            offset_watch=request.offset_watch,
+            other_watches=request.watches,
         )
 
     def _on_driver(self, running: Launch) -> None:

@@ -37,6 +37,13 @@ def is_shared_library(code: Mapping) -> bool:
     return bool(_LIBRARY.search(code.name))
 
 
+def has_shared_glibc(mappings: list[Mapping]) -> bool:
+    """Whether the process has that library, and it can be patched."""
+    return any(
+        _LIBRARY.search(one.name) and "musl" not in one.name.rpartition("/")[2] for one in library_code(mappings)
+    )
+
+
 def library_name(mappings: Iterable[Mapping]) -> str:
     """The path of the process's C library, or of the program if it is static."""
     names = [one.name for one in _code(mappings)]

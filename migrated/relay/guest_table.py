@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
 
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import socket_links
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
@@ -39,12 +40,14 @@ class GuestRelays:
 
     def __init__(self, link: MessageLink) -> None:
         self._link = link
-        self.outputs = OutputOrder(link, self._post_output, self._is_printed)
+        self.outputs = OutputOrder(link, self._post_output)
         self.by_number: dict[int, GuestRelay] = {}
         self.acceptors: list[Acceptor] = []
         self.shared_input = SharedInput()
         self.on_input_queued: Callable[[], None] = lambda: None
         """Called when input does not fit into the body's end."""
+        self.holds_unhooked: Callable[[int, InterceptedCall, Callable[[], None]], bool] = lambda *_: False
+        """See `UnhookedUses.holds`."""
         self.slave = -1
         self.master = -1
 
@@ -64,6 +67,15 @@ class GuestRelays:
         """The target of each relay's link in the body's /proc/PID/fd, by number."""
         terminals = (number for number, relay in self.by_number.items() if relay.spec.is_terminal)
         return self.keys() | {number: os.readlink(f"/proc/self/fd/{self.slave}") for number in terminals}
+
+    def open_inputs(self) -> set[str]:
+        """Those links for the pipes and sockets from which the body can still get input."""
+        return {one.identity for one in self if one.sink and one.sink.fd >= 0 and not one.spec.is_terminal}
+
+    def ordered_links(self) -> set[str]:
+        """Those links that a process must not have unless its calls on them are hooked or intercepted."""
+        outputs = {link for number, link in self.links().items() if self.by_number[number].source is not None}
+        return self.open_inputs() | (outputs if len(outputs) > 1 else set())
 
     def handed_over(self) -> None:
         """Finish the setup once the body has its descriptors, and start to read its sockets.
@@ -147,10 +159,6 @@ class GuestRelays:
         if isinstance(message, Data):
             self.report_peeked_reads()
         self._link.post(message)
-
-    def _is_printed(self, source: object) -> bool:
-        """Whether this is the source of the terminal, or of standard output or error."""
-        return any(relay.source is source and relay.spec.is_printed for relay in self)
 
     def report_peeked_reads(self) -> None:
         """Tell home how much the body has read of the input that was copied ahead (see `peek_ahead`)."""

@@ -107,7 +107,6 @@ class HomeRelay:
     def spec(self, key: str, unread: bytes) -> RelaySpec:
         """Describe this relay for the next host.  `unread`: the input that the last host returned."""
         spec = RelaySpec(self.number, key, self.descriptor.kind, self.inward, self.outward, self.packets, self.is_lent)
-        spec.is_printed = self.is_terminal or any(fd in (1, 2) for fds in self.numbers.values() for fd in fds)
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
             spec.name, spec.paths = self.own_name if spec.listens else b"", self.paths

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
+from migrated.core.unhooked_calls import IOCTL
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
@@ -25,6 +26,7 @@ from migrated.probe.blocked_reads import awaited_files
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import ConfirmInput, InputConfirmed, InputInDoubt
 from migrated.relay.needless_calls import NeedlessCalls
+from migrated.relay.output_switches import HoldForRecall
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.wire.message_link import MessageLink
 
@@ -32,6 +34,7 @@ _NO_MARK, _OWN_INPUT_COMPLETE, _ALL_INPUT_COMPLETE = range(3)
 """The levels of the mark.  At the second, only input that others share is left at home."""
 _HELD_S: Final = 0.05
 """A move waits for the held calls, and home's answer may be queued behind the order for that move."""
+_READ: Final = 0
 _RETRY_S: Final = 0.005
 _LEFT_S: Final = 0.1
 """How long it is believed that input is left at home.  Other readers can take it without notice."""
@@ -47,9 +50,7 @@ class _Question(NamedTuple):
 class InputLooks(PendingSyscalls):
     """Answers INPUT_LOOK for one guest.  `recall`: see `Guest.recall`."""
 
-    def __init__(
-        self, relays: GuestRelays, link: MessageLink, recall: Callable[[int, InterceptedCall, Cause, str], None]
-    ) -> None:
+    def __init__(self, relays: GuestRelays, link: MessageLink, recall: HoldForRecall) -> None:
         super().__init__()
         self._relays, self._link, self._recall = relays, link, recall
         self._directory = -1
@@ -73,6 +74,19 @@ class InputLooks(PendingSyscalls):
         else:
             self._begin(listener, partial(self._answer, call), "look")
 
+    def hold(self, listener: int, call: InterceptedCall, go_on: Callable[[], None]) -> None:
+        """Like `take`, for the look itself.  That cannot be repeated, so its job is recalled instead."""
+
+        async def prepare(_: int) -> None:
+            with contextlib.suppress(ProcessGone):
+                if await self._is_settled(call.tid, _READ if call.number == IOCTL else call.number, list(call.words)):
+                    go_on()
+                else:
+                    self._awaited.pop(call.tid, None)
+                    self._recall(listener, call, Cause.PRECAUTION, "poll an input that has data at home")
+
+        self._begin(listener, prepare, "look")
+
     def handle(self, message: InputConfirmed | InputInDoubt) -> None:
         """Take a message from home."""
         if isinstance(message, InputInDoubt):
@@ -93,16 +107,19 @@ class InputLooks(PendingSyscalls):
     async def _answer(self, call: InterceptedCall, listener: int) -> None:
         is_settled = True
         try:
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError, ProcessGone):  # it has been killed
-                await self._find_directory(call.tid)
-                is_settled = self._link.is_closed or await self._settle(call)
+            is_settled = await self._is_settled(call.tid, call.integer(2), [call.words[3], call.words[4], 0, 0, 0, 0])
         finally:
             answer(listener, call, 0 if is_settled else errno.EINTR)
 
-    async def _settle(self, call: InterceptedCall) -> bool:
-        """Whether each input that the call will find empty was so at home, at some time since it was first made."""
-        files = awaited_files(call.tid, call.integer(2), [call.words[3], call.words[4], 0, 0, 0, 0])
-        empty, question = self._empty_among(files), self._awaited.pop(call.tid, None)
+    async def _is_settled(self, tid: int, number: int, arguments: list[int]) -> bool:
+        """Whether each input that this call will find empty was so at home, at some time since it was first made."""
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, ProcessGone):  # it has been killed
+            await self._find_directory(tid)
+            return self._link.is_closed or await self._settle(tid, awaited_files(tid, number, arguments))
+        return True
+
+    async def _settle(self, tid: int, files: set[tuple[int, int]]) -> bool:
+        empty, question = self._empty_among(files), self._awaited.pop(tid, None)
         is_confirmed = not self._asked and self._confirmed_ns == last_doubt_ns(self._directory)
         if question is None and empty and (not is_confirmed or empty & self._left):
             question = self._ask(empty)
@@ -115,7 +132,7 @@ class InputLooks(PendingSyscalls):
             async with asyncio.timeout(_HELD_S):
                 await question.answered.wait()
         except TimeoutError:
-            self._awaited[call.tid] = question
+            self._awaited[tid] = question
             return False
         await asyncio.sleep(0)  # a copy of a shared pipe's data is written in the loop's next turn
         if is_left := bool(self._empty_among(files) & self._left):  # the job is being moved or recalled

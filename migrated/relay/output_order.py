@@ -4,8 +4,7 @@ An *output* is a relay's source on the host, or the tunnel that carries the body
 the order in which they became readable.  Before it changes to another output, and before a signal or a change of a
 file, home must confirm that it has written the earlier output.
 
-That order is the true one if only one output has unread data at a time, which output_switches.py ensures for programs
-with hooks.  For other programs it is a guess once they use several outputs faster than the shim reads them.
+That order is the true one because only one output has unread data at a time; see output_switches.py.
 """
 
 import asyncio
@@ -47,28 +46,17 @@ class Output(Protocol):
 
 
 class Tunnel(Output, Protocol):
-    def send_first(self) -> bool:
-        """Send the first packet.  Returns whether it only acknowledges, which says nothing of when the rest came."""
-
     def note_asked(self) -> None:
         """Home is being asked about the packets so far, so `is_in_flight` starts anew."""
 
 
 class OutputOrder:
-    """The outputs of one body.  Calling it sends a message of an output; a Source that is given it is read by it.
+    """The outputs of one body.  Calling it sends a message of an output; a Source that is given it is read by it."""
 
-    `is_printed`: whether an output is standard output or error, which rarely passes a turn.
-    """
-
-    def __init__(
-        self,
-        link: MessageLink,
-        post: Callable[[Message], None],
-        is_printed: Callable[[Output], bool],
-    ) -> None:
+    def __init__(self, link: MessageLink, post: Callable[[Message], None]) -> None:
         self.tunnel: Tunnel | None = None
         self.before_read: Callable[[Output], None] = lambda output: None
-        self._link, self._post, self._is_printed = link, post, is_printed
+        self._link, self._post = link, post
         self._epoll = select.epoll()
         self._watched: dict[int, Output] = {}
         self._terminals: set[int] = set()
@@ -77,7 +65,6 @@ class OutputOrder:
         self._confirmed = Confirmation.RELEASED
         """What home has done with all other output."""
         self._tell_proxy: Callable[[Guarded], None] = lambda guarded: None
-        self._kept: list[Message] | None = None
         self._numbers = itertools.count()
         self._asked: dict[int, asyncio.Future[None]] = {}
         self._turn, self._packets_turn = asyncio.Lock(), asyncio.Lock()
@@ -89,10 +76,7 @@ class OutputOrder:
         if isinstance(message, EndOfInput):  # it is not acknowledged
             self._confirmed = Confirmation.WRITTEN
         self._ready()  # an output that has just been emptied gives up its place
-        if self._kept is None:
-            self._post(message)
-        else:
-            self._kept.append(message)
+        self._post(message)
 
     def serve(self, stack: contextlib.ExitStack) -> None:
         """Until `stack` is closed, the body's changes of files wait for its output."""
@@ -147,8 +131,7 @@ class OutputOrder:
 
         If a reader at home keeps that waiting, `on_stall` is called first.
         """
-        if self._terminals:  # a kernel thread passes their output on, for which poll(2) waits and epoll(7) does not
-            readable(list(self._terminals), 0)
+        self._await_terminals()
         if not (self._tasks or self._ready() or self._must_wait(wanted)):
             self._forget_written()
             go_on()
@@ -158,6 +141,12 @@ class OutputOrder:
         else:
             self._on_stall.append(on_stall)
         self._begin(self._pass_all(go_on, on_stall, wanted))
+
+    def has_unread(self, but: Output) -> bool:
+        """Whether another output may have data that this has not read."""
+        self._await_terminals()
+        others = (one for one in self._ready() if one is not but)
+        return bool(self._tasks) or any(others) or any(one.has_backlog for one in self._pending(but))
 
     async def send_last(self) -> None:
         """The body has ended: send its output in order, unless a reader at home stalls."""
@@ -170,6 +159,11 @@ class OutputOrder:
         if self.tunnel is not None and (self.tunnel.has_backlog or self.tunnel in self._ready()):
             self.tunnel.send_present()
         await self._confirm_packets()
+
+    def _await_terminals(self) -> None:
+        """A kernel thread passes their output on, for which poll(2) waits and epoll(7) does not."""
+        if self._terminals:
+            readable(list(self._terminals), 0)
 
     def _before_file(self, go_on: _Callback, on_stall: _Callback, is_name: bool) -> None:
         self.after(go_on, on_stall, Confirmation.RELEASED if is_name else Confirmation.COMMON)
@@ -231,34 +225,14 @@ class OutputOrder:
         go_on()
 
     async def _send_ready(self) -> None:
-        ready = self._ready()
-        while ready:
-            output = ready.pop(0)
-            has_waited = await self._confirm(Confirmation.WRITTEN, but=output)
-            if ready and self.tunnel is not None and output is self.tunnel and self.tunnel.send_first():
-                ready.append(output)  # the body has received data, so what it sends is probably the answer
-            elif has_waited and not self._is_printed(output):
-                self._send_after_printed(output)
-            elif output.has_backlog or output in self._ready():
+        for output in self._ready():
+            await self._confirm(Confirmation.WRITTEN, but=output)
+            if output.has_backlog or output in self._ready():
                 output.send_present()
 
-    def _send_after_printed(self, output: Output) -> None:
-        """The body may have used several outputs in turn during a wait, and their order is lost."""
-        kept: list[Message] = []
-        self._kept = kept
-        try:
-            output.send_present()
-        finally:
-            self._kept = None
-        for printed in filter(self._is_printed, self._ready()):
-            printed.send_present()
-        for message in kept:
-            self._post(message)
-
-    async def _confirm(self, wanted: Confirmation, but: Output | None = None) -> bool:
-        """Returns whether there was anything to wait for."""
+    async def _confirm(self, wanted: Confirmation, but: Output | None = None) -> None:
         if not self._must_wait(wanted, but):
-            return False
+            return
         pending = self._pending(but)
         for output in pending:
             if output.has_backlog:
@@ -271,7 +245,6 @@ class OutputOrder:
             await self._ask(wanted)
             self._is_stalled = False
             self._unwritten |= {one for one in read if one is self.tunnel or one.has_backlog}
-        return True
 
     async def _confirm_packets(self) -> None:
         async with self._packets_turn:

@@ -25,13 +25,13 @@ from migrated.relay.output_order import Output
 
 _MARKED_MAX: Final = 256
 """The tunnel is one output, but each of its sockets has an inode."""
-_HoldForRecall = Callable[[int, InterceptedCall, Cause, str], None]
+HoldForRecall = Callable[[int, InterceptedCall, Cause, str], None]
 
 
 class OutputSwitches:
     """Answers OUTPUT_SWITCH for one guest.  `recall`: see `Guest.recall`."""
 
-    def __init__(self, relays: GuestRelays, recall: _HoldForRecall) -> None:
+    def __init__(self, relays: GuestRelays, recall: HoldForRecall) -> None:
         self._relays, self._recall = relays, recall
         self._current: Output | None = None
         self._marked: list[int] = []
@@ -50,7 +50,7 @@ class OutputSwitches:
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Answer the call, now or when the earlier output has been read.  Raises ProcessGone."""
         try:
-            output, inode = self._target_of(call)
+            output, inode = self._target_of(call.tid, call.integer(0))
         except OSError:  # another thread has closed the descriptor, or the process has been killed
             output, inode = None, None
         is_first_use = inode is not None and output in (None, self._current)
@@ -69,6 +69,27 @@ class OutputSwitches:
                 switch()
             else:
                 self._relays.outputs.after(switch, partial(self._stalled, listener, call), Confirmation.PACKETS)
+
+    def hold(self, listener: int, call: InterceptedCall, fd: int, go_on: Callable[[], None]) -> None:
+        """Like `take`, for the very call that acts on `fd`.  Its process may write to standard output unannounced."""
+        try:
+            output, inode = self._target_of(call.tid, fd)
+        except OSError:  # the kernel reports the bad descriptor
+            output, inode = None, None
+        if output is not None or inode is not None:
+            _close(inode)
+            self.remove_marks()
+        if output is None or not self._relays.outputs.has_unread(but=output):
+            go_on()
+            return
+
+        def release() -> None:
+            if call.id in self._waiting:
+                del self._waiting[call.id]
+                go_on()
+
+        self._waiting[call.id] = None
+        self._relays.outputs.after(release, partial(self._stalled, listener, call))
 
     def remove_marks(self) -> None:
         """Have the next write to any output announced.  Call this before a dump, which records a terminal's mode."""
@@ -110,12 +131,12 @@ class OutputSwitches:
         _set_mark(inode := self._marked.pop(0), is_open=False)
         os.close(inode)
 
-    def _target_of(self, call: InterceptedCall) -> tuple[Output | None, int | None]:
-        """The output of the call's descriptor, and an O_PATH descriptor if its inode may be marked.  Raises OSError.
+    def _target_of(self, tid: int, fd: int) -> tuple[Output | None, int | None]:
+        """The output of a thread's descriptor, and an O_PATH descriptor if its inode may be marked.  Raises OSError.
 
         A guest can make the call with any file.  Only unnamed pipes, sockets and its own terminal get a mark.
         """
-        inode = os.open(f"/proc/{call.tid}/fd/{call.integer(0)}", os.O_PATH | os.O_CLOEXEC)
+        inode = os.open(f"/proc/{tid}/fd/{fd}", os.O_PATH | os.O_CLOEXEC)
         with contextlib.ExitStack() as unless_kept:
             unless_kept.callback(os.close, inode)
             if (link := os.readlink(path := f"/proc/self/fd/{inode}")).startswith(("pipe:", "socket:")):

@@ -48,12 +48,14 @@ class OnDemand(Source):
 
     _is_announced = False
     _wanted_bytes = 0
+    _keeps_requests = False
     _timer: asyncio.TimerHandle | None = None
 
     def handle_reply(self, answer: InputAnswer) -> None:
-        """Act on a message from the host about this input."""
+        """A request lapses if another process was faster: the body may no longer wait when the next input comes."""
         if isinstance(answer, InputWanted):
-            self._wanted_bytes = answer.count
+            self._wanted_bytes = answer.count if self._keeps_requests or self.has_unsent else 0
+            self._is_announced &= bool(self._wanted_bytes)
             self._update()
 
     def send_announced(self) -> None:
@@ -123,6 +125,8 @@ class SharedSource(OnDemand):
 class TokenSource(SharedSource):
     """Reads a jobserver pipe on demand, one token per request."""
 
+    _keeps_requests = True
+
     def join(self, inputs: InputOrder) -> None:
         """A client must expect that others have taken the tokens, so they need no order."""
 
@@ -156,13 +160,6 @@ class SplitPipeSource(SharedSource):
 
 class SharedSocketSource(OnDemand, SocketSource):
     """Reads a unix socket on demand."""
-
-    def handle_reply(self, answer: InputAnswer) -> None:
-        """A request lapses if another process was faster: the body may no longer wait when the next input comes."""
-        if self.fd >= 0 and not polled(self._sock, select.POLLIN):
-            self._announce_again()
-        else:
-            super().handle_reply(answer)
 
     def _has_input(self) -> bool:
         return unread_bytes(self.fd) > 0 or not self._is_over()  # an empty packet

@@ -22,7 +22,6 @@ class RelaySpec(msgspec.Struct):
 
     `inward`: data flows from home to the body.  `outward`: from the body to home.  `packets`: each write is a packet.
     `is_lent`: when the body ends, what it has not read of this pipe is returned for other readers.
-    `is_printed`: it is the terminal, or was standard output or error when the tree left home.
 
     Unix sockets: `socket_type` is a constant of the socket module, and `peer` is the peer's UID and GID.  `listens`
     marks a listener, which is bound to the path `name`.  `paths`: a connection's own and peer address, b"" if there is
@@ -51,7 +50,6 @@ class RelaySpec(msgspec.Struct):
     abstract: tuple[bytes, bytes] = (b"", b"")
     is_accepted: bool = False
     is_shared: bool = False
-    is_printed: bool = False
 
     @property
     def is_terminal(self) -> bool:

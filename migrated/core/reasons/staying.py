@@ -67,6 +67,10 @@ class Why(Catalog):
         "it is a static PIE that is very large or written in Go, so its use of /proc cannot be followed on a host",
         _START_THERE,
     )
+    UNHOOKED_POLL = (
+        "it polls the input at descriptor {fd} without a shared glibc, so it could miss data that is still at home",
+        _START_THERE,
+    )
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE
     NETWORK_FILTER = (
         "confined by a network filter on its cgroup {group}",

@@ -14,9 +14,9 @@ from typing import Final
 from migrated.core import descriptor_uses as uses
 from migrated.core import offset_uses
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import HOOK_MARK, HOOK_PAGE_OFFSET, INT, decide, is_intercepted
+from migrated.core.syscall_rules import INT, decide, is_intercepted, is_of_hooks
 from migrated.core.syscall_table import POLLS_OPTION, STATS_OPTION, entry_for
-from migrated.core.x86 import PAGE_BYTES, Call
+from migrated.core.x86 import Call
 from migrated.linux.procfs import fdinfo_field
 from migrated.linux.seccomp_notify import STATS, STATX, InterceptedCall, answer
 from migrated.probe.maps import read_status
@@ -134,16 +134,12 @@ def _count_of(tid: int, fd: int) -> int | None:
 
 def _is_intercepted_anyway(call: InterceptedCall) -> bool:
     """Whether the other kinds may expect this call.  The hooks translate the result of their own stat calls."""
-    if call.number in STATS and _is_of_hooks(call):
+    if call.number in STATS and is_of_hooks(call.words, call.address):
         return False
     if call.number in offset_uses.CALLS:
         return True
     options = [STATS_OPTION, POLLS_OPTION]
     return is_intercepted(decide(entry_for(call.number)[1], call.words, (), options))
-
-
-def _is_of_hooks(call: InterceptedCall) -> bool:
-    return (call.words[5], call.address % PAGE_BYTES) == (HOOK_MARK, HOOK_PAGE_OFFSET)
 
 
 def _closed_by(call: InterceptedCall, watched: Collection[int]) -> Iterator[int]:
@@ -160,7 +156,9 @@ def _used_by(call: InterceptedCall, watched: Collection[int]) -> Iterator[int]:
     """Descriptors whose open files the call uses.  Only for those in `watched` is the result complete."""
     if call.number == uses.CLOSE or (call.number == Call.FCNTL and call.integer(1) in (fcntl.F_GETFD, fcntl.F_SETFD)):
         return
-    if call.number == STATX and not call.integer(3) and _is_of_hooks(call):  # `peek` of translate.c, as before a close
+    if (
+        call.number == STATX and not call.integer(3) and is_of_hooks(call.words, call.address)
+    ):  # `peek` of translate.c, as before a close
         return
     positions = [0] if call.number in (uses.DUP2, uses.DUP3) else uses.BY_ARGUMENT
     yield from (call.integer(position) for position in positions if call.number in uses.BY_ARGUMENT[position])

@@ -6,6 +6,7 @@ from typing import Final
 
 from migrated.core.syscall_rules import is_intercepted, verdicts
 from migrated.core.syscall_table import TABLE, numbers_of
+from migrated.core.unhooked_calls import OUTPUT_POSITIONS
 from migrated.core.x86 import Call
 from migrated.jail.standing.syscalls import childless_entry_for
 from migrated.linux.seccomp_notify import POLLS, STATS
@@ -44,7 +45,7 @@ HOOKED: Final = (
     ).difference(POLLS, _numbers("set_tid_address|exit"))
 )
 """The calls that a jail may intercept, except those that their callers repeat, or make before they have a handler."""
-HOOKED_AT_COMMON_SITES: Final = HOOKED - _NEED_LIBRARY_FRAME - _CHANGE_STACK
+HOOKED_AT_COMMON_SITES: Final = HOOKED - _NEED_LIBRARY_FRAME - _CHANGE_STACK | OUTPUT_POSITIONS.keys()
 _FUNCTIONS: Final = {
     function: Hook(numbers_of(call)[0], positions)
     for call, positions, functions in (
@@ -52,7 +53,8 @@ _FUNCTIONS: Final = {
         ("write", (0,), "send sendto sendmsg sendmmsg shutdown close __close_nocancel"),
         ("write", (1,), "tee"),
         ("write", (2,), "splice"),
-        ("read", (0,), "read readv"),
+        ("read", (0, 2), "read"),
+        ("readv", (0,), "readv"),
         ("recvfrom", (0, 3), "recv recvfrom"),
         ("recvfrom", (0, 2), "recvmsg"),
         ("ioctl", (0, 1), "ioctl"),

@@ -15,7 +15,7 @@ from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.identities import pair_with_home, with_logs
-from migrated.resources.identity.messages import HomeNumbers
+from migrated.resources.identity.messages import HomeNumbers, UnhookedCode
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
@@ -35,6 +35,8 @@ class GuestIdentity(GuestSide):
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
         arrival.needs.intercepts_stats = True
+        self._watches_libraries = arrival.prepare.section(UnhookedCode).has_unhooked_library
+        arrival.needs.has_unhooked_library = self._watches_libraries
         arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 
     def _pair(self, home: HomeNumbers) -> None:
@@ -63,7 +65,8 @@ class GuestIdentity(GuestSide):
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
         elif call.number == SET_TID_ADDRESS and self._emulator is not None:
-            self._programs.take(listener, call, self._identities, self.guest.adjust_program)
+            ordered = () if self._watches_libraries else self.guest.relays.ordered_links()
+            self._programs.take(listener, call, self._identities, ordered, self.guest.adjust_program)
         elif call.number == Call.RT_SIGACTION and self._emulator is not None:
             take_sigaction(self.guest, listener, call)
         else:

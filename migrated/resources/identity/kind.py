@@ -5,7 +5,7 @@ from migrated.resources.identity.guest_side import GuestIdentity
 from migrated.resources.identity.home_side import HomeIdentity
 from migrated.resources.identity.placed import set_up_identity
 from migrated.resources.identity.placed_home import PlacerIdentity
-from migrated.resources.identity.unseen_lookups import LookupCheck
+from migrated.resources.identity.unhooked_programs import LookupCheck
 from migrated.resources.interface.resource import Resource
 
 IDENTITY = Resource(

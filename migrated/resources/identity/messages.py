@@ -13,3 +13,10 @@ class HomeNumbers(Section):
     """The devices that have a read-only mount, and those with a noexec one, as bits by minor number modulo 64."""
     no_exec: dict[str, bool] = {}
     """The mount points that are noexec or lie below one that is, and whether they are."""
+
+
+class UnhookedCode(Section):
+    """See `JailNeeds`."""
+
+    carriers = (Prepare,)
+    has_unhooked_library: bool = False

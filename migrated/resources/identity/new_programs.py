@@ -7,7 +7,7 @@ A program that would gain privileges at home, or not be loaded there, is sent th
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
@@ -32,16 +32,21 @@ Adjust = Callable[[Tracee], None]
 class NewPrograms(PendingSyscalls):
     """Answers set_tid_address(2) for one guest."""
 
-    def take(self, listener: int, call: InterceptedCall, identities: Identities, adjust: Adjust) -> None:
+    def take(
+        self, listener: int, call: InterceptedCall, identities: Identities, ordered: Collection[str], adjust: Adjust
+    ) -> None:
         """Start a task that lets the call run and hooks its caller."""
-        hook = partial(hook_new_program, call=call, identities=identities, adjust=adjust)
+        hook = partial(hook_new_program, call=call, identities=identities, ordered=ordered, adjust=adjust)
         self._begin(listener, lambda copy: asyncio.to_thread(hook, copy), "new program")
 
 
 def hook_new_program(
-    listener: int, call: InterceptedCall, identities: Identities, adjust: Adjust | None = None
+    listener: int, call: InterceptedCall, identities: Identities, ordered: Collection[str], adjust: Adjust | None = None
 ) -> None:
-    """Let a call of set_tid_address(2) run, and hook its caller.  `adjust` then gets a new program too.  Blocks."""
+    """Let a call of set_tid_address(2) run, and hook its caller.  `adjust` then gets a new program too.  Blocks.
+
+    `ordered`: the links in /proc of the descriptors that a program with an unhooked library must not have.
+    """
     traced: list[Tracee] = []
     try:
         try:
@@ -55,7 +60,7 @@ def hook_new_program(
             mappings = read_layout(call.tid)
             if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
                 forbidden = forbidden_code(mappings, identities.no_exec)
-                if why := why_at_home(call.tid, forbidden):
+                if why := why_at_home(call.tid, mappings, forbidden, ordered):
                     start_again_at_home(tracee, mappings, forbidden, why)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))

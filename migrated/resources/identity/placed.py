@@ -70,8 +70,11 @@ class JobIdentity(GuestSide):
         if call.number == Call.RT_SIGACTION:
             take_sigaction(self.guest, listener, call)
             return True
-        work = self._emulator.answer if call.number in STATS else partial(hook_new_program, identities=self._identities)
-        self._calls.take(listener, call, work)
+        if call.number in STATS:
+            self._calls.take(listener, call, self._emulator.answer)
+        else:
+            ordered = self.guest.relays.ordered_links()
+            self._calls.take(listener, call, partial(hook_new_program, identities=self._identities, ordered=ordered))
         return True
 
     @property

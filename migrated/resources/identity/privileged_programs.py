@@ -1,7 +1,7 @@
 """Has a program that gains privileges at home started again there.  A jail's mounts are nosuid, so it gains none here.
 
 The same goes for a program whose loader has mapped a file that is on a noexec mount at home, and for those
-of unseen_lookups.py.
+of unhooked_programs.py.
 
 The execve(2) itself cannot be held, since a child of vfork(2) or posix_spawn(3) cannot move before it.  The new program
 is stopped instead when it has been loaded, before any of its own code has run.
@@ -11,17 +11,18 @@ import errno
 import os
 import stat
 import struct
+from collections.abc import Collection
 from typing import Final
 
 from migrated.core.devices import mount_point
-from migrated.core.syscall_table import NO_EXEC_PID, PRIVILEGED_PID, STATIC_PIE_PID
+from migrated.core.syscall_table import NO_EXEC_PID, PRIVILEGED_PID, UNHOOKED_PID
 from migrated.core.x86 import WORD, Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import status_fields
 from migrated.probe.maps import Mapping
 from migrated.probe.status import stat_fields
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.identity.unseen_lookups import has_unseen_lookups
+from migrated.resources.identity.unhooked_programs import has_any, has_unhooked_library, has_unseen_lookups
 
 _GETSID = 124
 _SET_GROUP_ID: Final = stat.S_ISGID | stat.S_IXGRP
@@ -55,11 +56,14 @@ def forbidden_code(mappings: list[Mapping], no_exec: dict[str, bool]) -> list[Ma
     return [one for one in mappings if one.is_file and "x" in one.flags and no_exec.get(mount_point(one.name, no_exec))]
 
 
-def why_at_home(pid: int, forbidden: list[Mapping]) -> int:
+def why_at_home(pid: int, mappings: list[Mapping], forbidden: list[Mapping], ordered: Collection[str]) -> int:
     """The argument of getsid(2) that recalls this new program; 0 if it may stay.  Raises OSError, ProcessGone."""
     if forbidden:
         return NO_EXEC_PID
-    return PRIVILEGED_PID if gains_privileges(pid) else STATIC_PIE_PID if has_unseen_lookups(pid) else 0
+    if gains_privileges(pid):
+        return PRIVILEGED_PID
+    is_unordered = bool(ordered) and has_unhooked_library(mappings) and has_any(pid, ordered)
+    return UNHOOKED_PID if is_unordered or has_unseen_lookups(pid) else 0
 
 
 def start_again_at_home(tracee: Tracee, mappings: list[Mapping], forbidden: list[Mapping], why: int) -> None:

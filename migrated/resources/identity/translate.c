@@ -25,7 +25,8 @@ enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, EALREADY = 114, EINPROGRESS = 115 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x5422, TCSETSF2 = 0x542D, SIGTTOU = 22 };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000, SOCKET = 0140000, DEVICE = 0020000 };
-enum { READ = 0, WRITE = 1, RECVFROM = 45, EPOLL_WAIT = 232, FIONREAD = 0x541B };
+enum { READ = 0, WRITE = 1, SENDFILE = 40, PWRITEV2 = 328, RECVFROM = 45, SELECT = 23, EPOLL_WAIT = 232, FIONREAD = 0x541B };
+enum { SPLICE = 275, TEE = 276, VMSPLICE = 278 };
 enum { OWN_INPUT_COMPLETE = 1, ALL_INPUT_COMPLETE = 2 }; /* as in relay/input_looks.py */
 enum { TTY_MAJOR = 5, PTS_MAJOR = 136 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
@@ -37,6 +38,8 @@ enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devi
 #define SEEK_IN_LOG 0x6F4E                                    /* as in core/syscall_rules.py */
 #define OUTPUT_SWITCH 0x6F4F                                  /* as in core/syscall_rules.py */
 #define INPUT_LOOK 0x6F50                                     /* as in core/syscall_rules.py */
+#define GUARDED_READ 0x6F51                                   /* as in core/syscall_rules.py */
+#define GUARDED 04000                                         /* as in core/syscall_rules.py */
 #define OPEN_FOR_OUTPUT 02000                                 /* as in core/syscall_rules.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
@@ -99,12 +102,12 @@ static int may_be_output(word device, unsigned mode) {
 static int translate_result(const struct registers *asked) {
     if (asked->rax != STATX) {
         struct stat *status = (void *)(asked->rax == NEWFSTATAT ? asked->rdx : asked->rsi);
-        if (may_be_output(status->device, status->mode)) status->mode &= ~OPEN_FOR_OUTPUT;
+        if (may_be_output(status->device, status->mode)) status->mode &= ~(OPEN_FOR_OUTPUT | GUARDED);
         return translate(&status->device, &status->inode, &status->atime, status->mode);
     }
     struct statx *status = (void *)asked->r8;
     word device = make_device(status->major, status->minor);
-    if (may_be_output(device, status->mode)) status->mode &= ~OPEN_FOR_OUTPUT;
+    if (may_be_output(device, status->mode)) status->mode &= ~(OPEN_FOR_OUTPUT | GUARDED);
     int is_known = translate(&device, &status->inode, &status->atime, status->mode);
     status->major = device >> 8 & 0xfff, status->minor = (device & 0xff) | (device >> 12 & ~0xffUL);
     return is_known;
@@ -117,7 +120,7 @@ static long file_system_as_at_home(const struct registers *asked) {
     long fd = promptly(OPEN, asked->rdi, O_PATH | O_CLOEXEC, 0);
     if (fd < 0) return 0;
     long result = promptly(FSTATFS, fd, asked->rsi, 0);
-    call(&(struct registers){.rax = CLOSE, .rdi = fd}, 0);
+    promptly(CLOSE, fd, 0, 0);
     return result;
 }
 
@@ -163,14 +166,15 @@ static int is_prompt(const struct registers *asked) {
     if (number == CREAT) return opens_promptly(AT_FDCWD, asked->rdi, O_WRONLY);
     if (number == OPENAT) return opens_promptly(asked->rdi, asked->rsi, asked->rdx);
     if (number == SENDMSG) return sends_promptly(asked->rdi, asked->rdx);
-    if (number == WRITEV) return sends_promptly(asked->rdi, 0);
+    if (number == WRITE || number == WRITEV || number == SENDFILE || number == PWRITEV2) return sends_promptly(asked->rdi, 0);
     if (number == SENDTO || number == SENDMMSG) return sends_promptly(asked->rdi, asked->r10);
     if (number == IOCTL && command == TIOCSPGRP) return !catches(SIGTTOU);
     if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY || command == TIOCNOTTY;
     if (number == IOCTL && command >> 8 == 0x89) return 1; /* for network interfaces */
     if (number == FCNTL || number == EXECVE) return 1;
+    if (number == SPLICE || number == TEE || number == VMSPLICE) return 0;
     /* The rest of MAY_BLOCK in call_sites.py.  On a host they cause a recall first; at home no filter holds them. */
-    static const short may_block[] = {IOCTL, 65, 69, 70, 103, 220, 208, 242, 243, 249, 333, 426, 437, 455};
+    static const short may_block[] = {IOCTL, CLOSE, 65, 69, 70, 103, 220, 208, 242, 243, 249, 333, 426, 437, 455};
     for (unsigned at = 0; at < sizeof may_block / sizeof *may_block; at++)
         if (number == may_block[at]) return table.count != 0;
     return 1;
@@ -264,7 +268,7 @@ static int hints_in(const char *rest) {
 static long resolve(long directory, const char *path, word restrictions) {
     word how[] = {O_PATH | O_CLOEXEC, 0, restrictions};
     long fd = call(&(struct registers){OPENAT2, directory, (long)path, (long)how, sizeof how, 0, 0, 0}, HOOK_MARK);
-    if (fd >= 0) call(&(struct registers){.rax = CLOSE, .rdi = fd}, 0);
+    if (fd >= 0) promptly(CLOSE, fd, 0, 0);
     return fd;
 }
 
@@ -316,7 +320,7 @@ static long after_lookup(const struct registers *asked, long result) {
     else if ((number == READLINK || number == READLINKAT) && result > 0)
         is_in_doubt = is_link_of_jail(path, (char *)(number == READLINK ? asked->rsi : asked->rdx), result);
     if (!is_in_doubt) return result;
-    if (is_open && result >= 0) call(&(struct registers){.rax = CLOSE, .rdi = result}, 0);
+    if (is_open && result >= 0) promptly(CLOSE, result, 0, 0);
     struct registers question = {NEWFSTATAT, directory, (long)path, number, QUESTION_FLAGS, flags, 0, 0};
     while (call(&question, 0) == -EINTR) continue;
     return translated_call(asked);
@@ -346,7 +350,7 @@ static long access_as_at_home(const struct registers *asked) {
     long fd = promptly(OPENAT, directory, (long)path, O_PATH | O_CLOEXEC | follows);
     if (fd < 0) return 0;
     flags = mount_flags(fd, flags);
-    call(&(struct registers){.rax = CLOSE, .rdi = fd}, 0);
+    promptly(CLOSE, fd, 0, 0);
     return flags & ST_NOEXEC ? -EACCES : flags ? -EROFS : 0;
 }
 
@@ -369,16 +373,6 @@ static void announce_output(int fd) {
     if (promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR)) promptly(IOCTL, fd, OUTPUT_SWITCH, 0);
 }
 
-/* Whether a read or an FIONREAD is about to find a pipe or socket empty, and not to wait. */
-static int finds_nothing(int fd, int never_waits) {
-    union whole_statx found;
-    int bytes = 0;
-    word device = peek(fd, &found), type = found.status.mode & TYPE;
-    if (!device || device == table.served || (type != FIFO && type != SOCKET)) return 0;
-    if (!never_waits && !(promptly(FCNTL, fd, F_GETFL, 0) & O_NONBLOCK)) return 0;
-    return !promptly(IOCTL, fd, FIONREAD, (long)&bytes) && !bytes;
-}
-
 /* Waits for the guest shim, unless it has marked the job's input as complete: see relay/input_looks.py. An epoll set has
  * no input that others share. */
 static void announce_look(long number, long first, long second) {
@@ -392,12 +386,23 @@ static void announce_look(long number, long first, long second) {
     while (call(&question, 0) == -EINTR) continue;
 }
 
+/* Before a read or an FIONREAD. Of an ordinary pipe or socket, only one that finds nothing and does not wait is a look. */
+static void announce_read(long number, int fd, long argument) {
+    union whole_statx found;
+    int bytes = 0, never_waits = number == IOCTL || (number == RECVFROM && argument & MSG_DONTWAIT);
+    word device = peek(fd, &found), type = found.status.mode & TYPE;
+    if (!device || device == table.served || (type != FIFO && type != SOCKET)) return;
+    if (found.status.mode & GUARDED) promptly(IOCTL, fd, GUARDED_READ, number == READ ? argument : 0);
+    else if (!never_waits && !(promptly(FCNTL, fd, F_GETFL, 0) & O_NONBLOCK)) return;
+    else if (!promptly(IOCTL, fd, FIONREAD, (long)&bytes) && !bytes) announce_look(READ, fd, 0);
+}
+
 /* Called before a function of the C library that amounts to the call `number`: see call_sites.py. */
 __attribute__((used)) static void before_use(long number, long first, long second) {
     if (!table.count || (number == IOCTL && (unsigned)second != FIONREAD)) return;
     if (number == WRITE) announce_output(first);
-    else if (number != READ && number != RECVFROM && number != IOCTL) announce_look(number, first, second);
-    else if (finds_nothing(first, number == IOCTL || (number == RECVFROM && second & MSG_DONTWAIT))) announce_look(READ, (int)first, 0);
+    else if (number == POLL || number == SELECT || number == EPOLL_WAIT) announce_look(number, first, second);
+    else announce_read(number, first, second);
 }
 
 /* Whether the descriptor writes to a log with a shared offset. The filter does not know the numbers of duplicates. */
@@ -433,6 +438,7 @@ static long seek_as_at_home(const struct registers *asked) {
 __attribute__((used)) static long call_as_at_home(const struct registers *asked) {
     long number = asked->rax;
     if (number == LSEEK) return seek_as_at_home(asked);
+    if (number == WRITE || number == WRITEV) before_use(WRITE, asked->rdi, 0); /* through syscall(2) */
     int maps_code = number == MMAP && asked->rdx & PROT_EXEC && !(asked->r10 & MAP_ANONYMOUS);
     if (maps_code && table.count && mount_flags(asked->r8, ST_NOEXEC)) return -EPERM;
     long result = translated_call(asked);

@@ -357,10 +357,10 @@ class GuestNetwork:
             if self._waiting is not None:
                 self._waiting.cancel()
             self._waiting = self._loop.call_later(_BUSY_S, self._outputs.watch, self._network.tunnel, self)
-        elif not self.send_first():
+        elif not self._send_first():
             self._read(_BATCH)
 
-    def send_first(self) -> bool:
+    def _send_first(self) -> bool:
         """Forward one packet.  Returns whether that was a mere acknowledgement."""
         self._outputs.note_read(self)
         self._is_acknowledgement = False

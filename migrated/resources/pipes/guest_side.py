@@ -14,6 +14,7 @@ from migrated.relay.messages import InputConfirmed, InputInDoubt
 from migrated.relay.output_switches import OutputSwitches
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
+from migrated.relay.unhooked_uses import UnhookedUses
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.pipes.internal import filled_pipes, read_pipes
 from migrated.resources.pipes.messages import InternalPipes, PacketPipes
@@ -34,11 +35,14 @@ class GuestPipes(GuestSide):
         self._switches = OutputSwitches(guest.relays, guest.recall)
         self._looks = InputLooks(guest.relays, guest.link, guest.recall)
         self.emulators += self._switches, self._looks
+        self._unhooked = UnhookedUses(guest.relays, self._switches, self._looks, guest.recall)
+        guest.relays.holds_unhooked = self._unhooked.holds
         for spec in arrival.prepare.relays:
             if spec.kind == "pipe":
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
 
     def at_barrier(self, arrival: Arrival) -> None:
+        self._unhooked.is_anywhere = arrival.needs.has_unhooked_library
         self.guest.outputs.serve(self.guest.cleanup)
         self.guest.cleanup.callback(self._switches.close)
         self.guest.cleanup.callback(self._looks.close)
@@ -57,7 +61,11 @@ class GuestPipes(GuestSide):
         assert isinstance(message, InputConfirmed | InputInDoubt)
         self._looks.handle(message)
 
+    def resume(self) -> None:
+        self._unhooked.is_running = True
+
     async def frozen(self) -> None:
+        self._unhooked.is_running = False
         self._switches.remove_marks()
 
     @contextlib.asynccontextmanager

@@ -10,7 +10,8 @@ from typing import ClassVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
-from migrated.core.recall import Cause
+from migrated.core.syscall_rules import GUARDED_READ
+from migrated.core.x86 import Call
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.clock import cpu_time_ns
 from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, InterceptedCall, answer, answer_with
@@ -31,10 +32,12 @@ from migrated.resources.pools.messages import (
     SemaphoreResult,
     SemaphoresAtHome,
 )
-from migrated.resources.pools.queues.guarded_pipes import GuardedPipe, answer_poll
+from migrated.resources.pools.queues.guarded_pipes import GuardedPipe
 from migrated.resources.pools.queues.guest_end import GuestQueues
 from migrated.resources.pools.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
 from migrated.wire.messages import Message
+
+_READ, _READ_BYTES_MAX = 0, 1 << 30
 
 
 class GuestSemaphores(GuestSide, PendingSyscalls):
@@ -47,7 +50,7 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
         EndOfInput,
     )
     relayed = (RELAY_KIND,)
-    syscalls: ClassVar[Collection[int]] = (GETSID, *POLLS)
+    syscalls: ClassVar[Collection[int]] = (GETSID, Call.IOCTL, *POLLS)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         GuestSide.__init__(self, guest, arrival)
@@ -81,9 +84,7 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
 
     def handle(self, message: Message) -> None:
         match message:
-            case SemaphoreResult(thread=thread, result=result, outdated=outdated) if thread in self._results:
-                for number in self._pipes.keys() & outdated:
-                    self._pipes[number].withdraw_copy()
+            case SemaphoreResult(thread=thread, result=result) if thread in self._results:
                 self._results.pop(thread).set_result(result)
             case SemaphoreReady(semaphore=number):
                 for (thread, _), address in self._sleepers.pop(number, {}).items():
@@ -95,16 +96,16 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             case PipeFilled(relay=number) if number in self._pipes:
                 self._queues.wake_readers(number)
                 self.guest.relays.shared_input.told(number, self._pipes[number].announced)
-            case PipeData(relay=number, data=data, events=events) if number in self._pipes:
-                self._pipes[number].receive(data, events)
+            case PipeData(relay=number, data=data) if number in self._pipes:
+                self._pipes[number].receive(data)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number in POLLS:
-            files = awaited_files(call.tid, call.number, list(call.words)) if self._pipes else set()
-            pipes = [pipe for pipe in self._pipes.values() if pipe.file in files]
-            if pipes:
-                self._begin(listener, partial(self._poll, call, pipes), "poll")
-            return bool(pipes)
+            return self._takes_use(listener, call, call.number, list(call.words))
+        if call.number == Call.IOCTL:
+            return call.integer(1) == GUARDED_READ and self._takes_use(
+                listener, call, _READ, [call.integer(0), *[0] * 5]
+            )
         if call.integer(0) != SEMAPHORE_PID:
             return False
         number = number_at(call.tid, call.words[2])
@@ -142,18 +143,20 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
                 pipe.is_read_by_home = False
             self.guest.relays.shared_input.expect_reader()
 
-    async def _poll(self, call: InterceptedCall, pipes: list[GuardedPipe], listener: int) -> None:
-        is_taken = False
+    def _takes_use(self, listener: int, call: InterceptedCall, number: int, arguments: list[int]) -> bool:
+        """Whether the call, which polls or stands for a read, concerns a guarded pipe."""
+        files = awaited_files(call.tid, number, arguments) if self._pipes else set()
+        if pipes := [pipe for pipe in self._pipes.values() if pipe.file in files]:
+            self._begin(listener, partial(self._prepare_use, call, pipes), "guarded pipe")
+        return bool(pipes)
+
+    async def _prepare_use(self, call: InterceptedCall, pipes: list[GuardedPipe], listener: int) -> None:
+        is_poll = call.number in POLLS
         try:
-            events = max([await pipe.show_contents(call) for pipe in pipes])
-            if events and not answer_poll(listener, call, events):
-                self.guest.recall(listener, call, Cause.PRECAUTION, "poll a pipe that others read, without a lock")
-            is_taken = bool(events)
-        except ProcessGone:
-            return
+            for pipe in pipes:
+                await pipe.before_call(call.tid, 0 if is_poll else min(call.words[2], _READ_BYTES_MAX))
         finally:
-            if not is_taken:
-                answer(listener, call, None)
+            answer(listener, call, None if is_poll else 0)
 
     def _cpu_s(self) -> float | None:
         with contextlib.suppress(OSError):  # only orphans are left

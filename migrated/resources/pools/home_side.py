@@ -72,8 +72,6 @@ class HomeSemaphores(HomeSide):
         self._stalled_since: dict[int, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._announcing: set[GuardedSource] = set()
-        self._holders: dict[int, int] = {}
-        """By semaphore: the thread that has taken its last unit in its last call."""
         self._is_idle = False
         self._meter = LockMeter()
 
@@ -123,7 +121,6 @@ class HomeSemaphores(HomeSide):
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._session = session
         self._stalled_since.clear()
-        self._holders.clear()
         self._meter = LockMeter()
         self.home.worker.lock_use = self._meter.use if self._is_used else None
         for relay in self._guarded():
@@ -143,7 +140,7 @@ class HomeSemaphores(HomeSide):
                 self._measure(message, result)
                 if result >= 0 and message.operation is not Operation.POST:
                     self.home.relays.send_announced()
-                session.link.post(SemaphoreResult(thread, result, self._outdated()))
+                session.link.post(SemaphoreResult(thread, result))
             case SemaphoreCall(thread=thread):  # the thread asks again, if that copy ever runs again
                 session.link.post(SemaphoreResult(thread, -errno.ESRCH))
             case QueueCall() if is_current and len(self._tasks) < _CALLS_MAX:
@@ -161,27 +158,7 @@ class HomeSemaphores(HomeSide):
         relay = self.home.relays.find(wanted.relay)
         if relay is None or not isinstance(source := relay.source, GuardedSource):
             return PipeData(wanted.relay, b"")
-        is_guarded = bool(wanted.pollers) and all(map(self._holds_lock, wanted.pollers))
-        if wanted.count or is_guarded or not relay.must_not_read_ahead:
-            return PipeData(wanted.relay, source.fetch(wanted))
-        events = source.events
-        if wanted.is_awaited or not (events and wanted.pollers):
-            source.announce_input()
-            return PipeData(wanted.relay, b"", events)
-        if self.home.relays.is_paused or self.home.relays.request_recall():
-            source.put_off()
-            return PipeData(wanted.relay, b"")
         return PipeData(wanted.relay, source.fetch(wanted))
-
-    def _holds_lock(self, thread: int) -> bool:
-        """A semaphore does not record who has taken it before the move."""
-        if not thread:
-            return any(not semaphore.value for semaphore in self.semaphores.values())
-        return thread in self._holders.values()
-
-    def _outdated(self) -> list[int]:
-        sources = (relay.source for relay in self.home.relays.relays)
-        return [one.relay for one in sources if isinstance(one, GuardedSource) and one.is_copy_outdated()]
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         self._tasks.add(task := asyncio.create_task(work, name=name))
@@ -190,7 +167,6 @@ class HomeSemaphores(HomeSide):
     async def _serve_queue(self, call: QueueCall, session: Session) -> None:
         result = await perform(call, self.home, session, self.semaphores, is_idle=self._is_idle)
         self._is_idle = result.outcome is QueueOutcome.EMPTY
-        result.outdated = self._outdated()
         if result.count:
             self.home.relays.send_announced()
         session.link.post(result)
@@ -295,14 +271,12 @@ class HomeSemaphores(HomeSide):
 
     def _measure(self, call: SemaphoreCall, result: int) -> None:
         self._meter.use.cpu_s = call.cpu_s
-        self._holders = {number: thread for number, thread in self._holders.items() if thread != call.thread}
         if result or call.operation is Operation.GETVALUE:
             return
         if call.operation is Operation.POST:
             self._meter.note_released(call.semaphore)
         elif not self.semaphores[call.semaphore].value:
             self._meter.note_taken(call.semaphore)
-            self._holders[call.semaphore] = call.thread
 
     async def _when_written(self, call: SemaphoreCall) -> None:
         """Have a post repeated once the output before it is written, since the semaphore may guard that pipe.

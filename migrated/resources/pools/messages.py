@@ -59,16 +59,12 @@ class SemaphoreCall(Message, tag="SemaphoreCall"):
 
 
 class SemaphoreResult(Message, tag="SemaphoreResult"):
-    """From home: the value, or 0, or a negative errno.  After EAGAIN for WAIT or POST, a SemaphoreReady follows.
-
-    `outdated`: the guarded pipes whose copy on the host no longer matches their contents.
-    """
+    """From home: the value, or 0, or a negative errno.  After EAGAIN for WAIT or POST, a SemaphoreReady follows."""
 
     delivery = Delivery.URGENT
     is_observable = True
     thread: int
     result: int
-    outdated: list[int] = []
 
     @property
     def is_harmless(self) -> bool:
@@ -114,28 +110,22 @@ class PipeFilled(Message, tag="GuardedPipeFilled"):
 class PipeWanted(Message, tag="GuardedPipeWanted"):
     """From the host: read up to `count` bytes of a guarded pipe; if that is 0, copy its first bytes and leave them.
 
-    `is_awaited`: an intercepted call waits for the answer.  Other requests get no data during a move.
-    `pollers`: the threads that a copy is for.  0 stands for one that may have taken a lock before its move.
+    `is_awaited`: a poll waits for the answer.  Other requests get no data during a move.
     """
 
     is_harmless = True
     relay: int
     count: int
     is_awaited: bool = False
-    pollers: list[int] = []
 
 
 class PipeData(Message, tag="GuardedPipeData"):
-    """From home: the answer to PipeWanted, at once and possibly empty.
-
-    `events`: those of poll(2), in place of a copy that another reader might get too.
-    """
+    """From home: the answer to PipeWanted, at once and possibly empty."""
 
     delivery = Delivery.URGENT
     is_observable = True
     relay: int
     data: bytes
-    events: int = 0
 
     @property
     def is_harmless(self) -> bool:
@@ -188,7 +178,7 @@ class QueueCall(Message, tag="QueueCall"):
 
 
 class QueueResult(Message, tag="QueueResult"):
-    """From home: it has written `count` bytes, or has read them as `data`.  `outdated`: as in SemaphoreResult."""
+    """From home: it has written `count` bytes, or has read them as `data`."""
 
     delivery = Delivery.URGENT
     is_observable = True
@@ -197,4 +187,3 @@ class QueueResult(Message, tag="QueueResult"):
     outcome: QueueOutcome
     count: Annotated[int, msgspec.Meta(ge=0)] = 0
     data: bytes = b""
-    outdated: list[int] = []

@@ -27,6 +27,8 @@ class HomeTerminalSource(OnDemand):
     `is_worker`: whether the job works for a process at home, for which the input is meant.
     """
 
+    _keeps_requests = True
+
     def __init__(
         self,
         relay: int,

@@ -77,7 +77,9 @@ def test_output_is_there_when_the_turn_is(lab, output, turn, block_bytes):
 
 @pytest.fixture(scope="module")
 def alternating(lab):
-    return built(lab.nodes[1], "alternating")
+    home = lab.nodes[1]
+    home.path_of(built(home, "alternating")).rename(home.path_of(program := "/tmp/alternating"))
+    return program
 
 
 @pytest.mark.parametrize(
@@ -95,6 +97,23 @@ def alternating(lab):
 )
 def test_two_outputs_in_quick_turns_keep_their_order(lab, alternating, case):
     assert lab.nodes[1].run([alternating, *case.split()], user="om").stdout == "0 wrong, away\n"
+
+
+@pytest.mark.needs("libc.a")
+@pytest.mark.parametrize(
+    ("linking", "case"),
+    [
+        ("-static", "pipe stdout moved"),
+        ("-static-pie", "stdout TCP moved"),
+        slow("-static", "unix TCP forked"),
+        slow("-static", "stdout pipe placed"),
+        slow("-static", "terminal pipe moved"),
+        slow("-static-pie", "stdout pipe placed"),  # it is recalled at its start, and then moved
+    ],
+)
+def test_the_outputs_of_a_program_without_hooks_keep_their_order(lab, linking, case):
+    program = built(lab.nodes[1], "alternating", linking)
+    assert lab.nodes[1].run([program, *case.split()], user="om").stdout == "0 wrong, away\n"
 
 
 @pytest.mark.slow
@@ -125,8 +144,9 @@ def test_only_a_job_that_changes_its_output_without_pause_comes_home(lab, step, 
         ("shared FIONREAD", "0 then 4, at home"),
         ("shared read", "0 then 4, at home"),
         ("polled poll", "1 ready, one two away"),
-        ("polled select", "1 ready, one two at home"),
-        ("polled wait", "1 ready, one two at home"),
+        ("polled select", "1 ready, one two away"),
+        ("polled wait", "1 ready, one two away"),
+        ("polled locked", "1 ready, one two away"),
         ("abandoned", "one two at home"),
     ],
 )

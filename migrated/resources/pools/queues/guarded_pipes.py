@@ -1,22 +1,18 @@
 """Pipes that a process with semaphores shares with other readers, such as the task queue of a pool.
 
-Whoever holds the queue's lock reads exactly one message, so the body must never be given a byte that it does not read.
-A blocked read(2) gets at most what it asks for.  poll(2) and its relatives are intercepted, and get a copy of the first
-bytes, of which home later removes what was read.  Reads are reported before every call on a semaphore, and a copy
-that no longer matches the pipe is withdrawn after it.  So under the lock, the copy is what the body would read at home.
-
-A thread that holds no lock gets no copy, since another reader could take the same bytes.  Its poll is answered with the
-events of the real pipe if that is possible (see `answer_poll`).  Otherwise the tree is recalled.
+The body must never be given a byte that it does not read, since another reader needs it.  So the hooks announce each
+read of a pipe with the mode bit GUARDED, and home then takes at most what that asks for.  The same happens for a read
+that has had to wait.  poll(2) and its relatives are intercepted, and get a copy of the first bytes, which is withdrawn
+before a read.  If a call that bypasses the hooks reads the copy, home removes those bytes afterwards.
 """
 
 import asyncio
 import contextlib
-import select
-import struct
+import os
+import stat
 from collections.abc import Callable, Iterable
 
-from migrated.core.syscall_table import numbers_of
-from migrated.linux.seccomp_notify import InterceptedCall, answer_with, still_waits
+from migrated.core.syscall_rules import GUARDED
 from migrated.probe.blocked_reads import ONCE_READABLE_BYTES, wanted_bytes
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
@@ -27,9 +23,6 @@ from migrated.relay.reopen import read_nonblocking
 from migrated.resources.pools.messages import PipeFilled, PipeWanted
 
 _READ_BYTES, _COPY_BYTES = 64 << 10, 4096
-(_POLL,) = numbers_of("poll")
-_EVENTS, _EVENTS_AT = struct.Struct("=h"), 4
-"""In a struct pollfd.  The returned events follow."""
 
 
 class GuardedSource(OnDemand):
@@ -48,14 +41,6 @@ class GuardedSource(OnDemand):
         self._announce_again()
         return data
 
-    @property
-    def events(self) -> int:
-        """The events of poll(2) if the pipe has data, or else 0."""
-        poll = select.poll()
-        if self.fd >= 0:
-            poll.register(self.fd, select.POLLIN | select.POLLRDNORM)
-        return next((events for _, events in poll.poll(0) if events & select.POLLIN), 0)
-
     def announce_input(self) -> None:
         """Tell the host as soon as the pipe has data, even if it has been told before."""
         self._announce_again()
@@ -66,10 +51,6 @@ class GuardedSource(OnDemand):
             count = max(0, min(answer.count, len(self._copy)))
             self._copy = b"" if answer.is_over else self._copy[count:]
             self._consume(count)
-
-    def is_copy_outdated(self) -> bool:
-        """Whether the host has a copy of bytes that another reader has taken since."""
-        return bool(self._copy) and self.fd >= 0 and not self._first_bytes().startswith(self._copy)
 
     def _first_bytes(self) -> bytes:
         return b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1][:1])[:_COPY_BYTES]
@@ -95,12 +76,12 @@ class GuardedPipe:
         self.is_read_by_home = False
         """Whether home has performed the body's last `get`."""
         self._is_copy = False
-        self._poller = self._held_polls = self._events = 0
-        self._waiting: dict[int, int | None] = {}
-        """For each thread that has made a call here: its entry in PipeWanted if it may be waiting in a poll."""
+        self._poller = self._held_calls = 0
         self._idle = asyncio.Event()
         self._idle.set()
         relay.is_filled = self._has_unread_input
+        if relay.sink is not None and relay.sink.fd >= 0:
+            os.fchmod(relay.sink.fd, stat.S_IMODE(os.fstat(relay.sink.fd).st_mode) | GUARDED)
 
     @property
     def file(self) -> tuple[int, int]:
@@ -114,29 +95,21 @@ class GuardedPipe:
             is_filled=self._is_served, answer=self._for_blocked_thread, is_bypassed=lambda: self.is_read_by_home
         )
 
-    async def show_contents(self, call: InterceptedCall) -> int:
-        """For this poll: make the body's end readable if, and only if, the pipe at home is.
-
-        If home gives no copy of its data, returns its events instead; otherwise 0.
-        """
-        self._held_polls += 1
+    async def before_call(self, thread: int, count: int) -> None:
+        """Put up to `count` bytes of the pipe at home into the body's end.  With 0, only a copy of the first ones."""
+        self._held_calls += 1
         try:
             while not self._idle.is_set():
                 await self._idle.wait()
-            self._poller = call.tid
-            poller = call.tid if call.tid in self._waiting else 0
-            self._waiting[call.tid] = None
-            self._post(self._request(0, [poller], is_awaited=True))
-            await self._idle.wait()
-            if not self._events and (call.number != _POLL or call.integer(2)):
-                self._waiting[call.tid] = poller
-            return self._events
+            self._poller = thread
+            if not self._has_unread_input():
+                self._post(self._request(count, is_awaited=not count))
+                await self._idle.wait()
         finally:
-            self._held_polls -= 1
+            self._held_calls -= 1
 
-    def receive(self, data: bytes, events: int) -> None:
+    def receive(self, data: bytes) -> None:
         """Put home's answer into the body's end."""
-        self._events = events
         if self._is_copy:
             self._relay.set_peeked(data)  # written before the waiters of `_idle` run
         elif data and self._relay.sink is not None:
@@ -145,7 +118,6 @@ class GuardedPipe:
 
     def report_reads(self, thread: int) -> None:
         """Before a call of `thread` on a semaphore.  The copy stays if another thread's poll may be about to see it."""
-        self._waiting[thread] = None
         if thread == self._poller:
             self.withdraw_copy()
         elif self._relay.peeked is not None:
@@ -160,30 +132,15 @@ class GuardedPipe:
         return not self._is_copy and not self._plain.is_over() and self._plain.is_filled()
 
     def _is_served(self) -> bool:
-        return bool(self._held_polls) or not self._idle.is_set() or self._plain.is_filled()
+        return bool(self._held_calls) or not self._idle.is_set() or self._plain.is_filled()
 
     def _for_blocked_thread(self, count: int) -> PipeWanted:
         if count == ONCE_READABLE_BYTES:  # perhaps only a poll
             count = max((wanted_bytes(pid, self.file, with_polls=False) for pid in self._pids()), default=0)
-        pollers = [one for one in self._waiting.values() if one is not None]  # not a poll that is yet to be intercepted
-        return self._request(count, pollers if self._waiting else [0])
+        return self._request(count)
 
-    def _request(self, count: int, pollers: list[int], *, is_awaited: bool = False) -> PipeWanted:
+    def _request(self, count: int, *, is_awaited: bool = False) -> PipeWanted:
         self.withdraw_copy()
         self._idle.clear()
         self._is_copy, self.is_read_by_home = not count, False
-        return PipeWanted(self._relay.spec.relay, count, is_awaited, pollers)
-
-
-def answer_poll(listener: int, call: InterceptedCall, events: int) -> bool:
-    """Answer a poll(2) for the input of a single descriptor with these events.  False for any other call."""
-    if call.number != _POLL or call.integer(1) != 1:
-        return False
-    with contextlib.suppress(OSError, struct.error), open(f"/proc/{call.tid}/mem", "r+b", buffering=0) as memory:
-        if still_waits(listener, call):  # otherwise the memory may be in other use by now
-            memory.seek(call.words[0] + _EVENTS_AT)
-            (wanted,) = _EVENTS.unpack(memory.read(_EVENTS.size))
-            memory.write(_EVENTS.pack(events & (wanted | select.POLLHUP)))
-            answer_with(listener, call, 1)
-        return True
-    return False
+        return PipeWanted(self._relay.spec.relay, count, is_awaited)

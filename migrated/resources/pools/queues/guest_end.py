@@ -43,8 +43,6 @@ class GuestQueues(PendingSyscalls):
 
     def receive(self, result: QueueResult) -> None:
         """Home has answered."""
-        for number in self._pipes.keys() & result.outdated:
-            self._pipes[number].withdraw_copy()
         if result.thread in self._results:
             self._results.pop(result.thread).set_result(result)
 

@@ -151,14 +151,16 @@ def shared(look):
 
 
 def polled(how):
-    """The child has a semaphore, but polls without it.  The parent then takes the first record."""
+    """The child has a semaphore, which does not guard the pipe.  After its poll, the parent takes the first record."""
     lock = multiprocessing.Lock()
 
     def work():
         with lock:
             (poll := select.poll()).register(reader, select.POLLIN)
+        if how == "locked":
+            lock.acquire()
         _say("polling")
-        _say(len(select.select([reader], [], [], 0)[0] if how == "select" else poll.poll(0 if how == "poll" else None)))
+        _say(len(select.select([reader], [], [], 0)[0] if how == "select" else poll.poll(None if how == "wait" else 0)))
         os.read(asked, 1)
         return os.read(reader, 3).decode()
 
