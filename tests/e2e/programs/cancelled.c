@@ -3,6 +3,7 @@
 #include <pthread.h>
 #include <semaphore.h>
 #include <stdio.h>
+#include <unistd.h>
 
 static sem_t *unit;
 static int destructors;
@@ -18,6 +19,8 @@ static void *wait_for_ever(void *unused) {
 int main(int argc, char **argv) {
     pthread_t thread;
     setbuf(stdout, NULL);
+    /* push %rbp; mov %rsp, %rbp: so the function begins where the C library is built with frame pointers. */
+    pwrite(open("/proc/self/mem", O_WRONLY), "\x55\x48\x89\xe5", 4, (long)sem_trywait);
     unit = sem_open(argv[1], 0);
     pthread_create(&thread, NULL, wait_for_ever, NULL);
     puts("ready");

@@ -61,7 +61,7 @@ struct caller { unsigned long r15, r14, r13, r12, rbp, rbx, arguments[5], return
 /* A futex wait during which the thread can be cancelled.
  *
  * Cancellation unwinds the stack to run destructors, and stops at code without unwind tables, such as ours. So the wait
- * runs in a copy of `sleep` that lies where the library had sem_trywait, a leaf function. The stack below it looks like
+ * runs in a copy of `sleep` that lies in library functions without a stack frame (hooks.py). The stack below looks like
  * a signal frame, which the unwinder knows by the code at its return address, and which leads straight to the caller.
  */
 __attribute__((naked, noipa)) static int cancellable(__attribute__((unused)) volatile unsigned *word,
@@ -80,9 +80,10 @@ __attribute__((naked, noipa)) static int cancellable(__attribute__((unused)) vol
 }
 
 /* Makes cancellation asynchronous, which acts on a pending one; waits; and sets the type of cancellation back. */
-__asm__(".globl sleep, sleep_end; sleep:\n"
+__asm__(".globl sleep, sleep_rest, sleep_end; sleep:\n"
         "call *%rbx; mov %rbp, %rdi; mov %r12d, %esi; mov %r13d, %edx; mov %r14, %r10; or $-1, %r9d\n"
-        "mov $202, %eax; syscall; xchg %eax, %ebp; mov 8(%rsp), %edi; xor %esi, %esi; call *%rbx; jmp *%r15\n"
+        "mov $202, %eax; syscall\n"
+        "sleep_rest: xchg %eax, %ebp; mov 8(%rsp), %edi; xor %esi, %esi; call *%rbx; jmp *%r15\n"
         "sleep_end:");
 
 /* Returns EINTR or ETIMEDOUT if the wait ends for that reason, else 0. */

@@ -1,7 +1,7 @@
 """The machine code of forward.c.  packaging/machine_code.py writes the values."""
 
 COMPILER_VERSION = "12.2.0"
-SOURCE_SHA256 = "62d1f015ed47f5f6b989f68d623ae6da17f3ec715c6fa34fec2a0742c7ad8ea7"
+SOURCE_SHA256 = "99c7e0ee9ba873e326109d1a9dc1046de0de93fb26d072d4fbec9687212a4f67"
 # Offsets of the entry points in the page.
 POST_OFFSET = 0x5B8
 TRYWAIT_OFFSET = 0x5D5
@@ -11,6 +11,7 @@ TIMEDWAIT_OFFSET = 0x627
 CLOCKWAIT_OFFSET = 0x647
 REWOUND_OFFSET = 0x667
 SLEEP_OFFSET = 0x140
+SLEEP_REST_OFFSET = 0x159
 SLEEP_END_OFFSET = 0x165
 
 CODE = bytes.fromhex(

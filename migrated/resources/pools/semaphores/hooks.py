@@ -35,8 +35,8 @@ _CONTINUED: Final = {
 _REPLACED: Final = {"sem_trywait": forward.TRYWAIT_OFFSET, "sem_getvalue": forward.GETVALUE_OFFSET}
 _SLOT_BYTES: Final = 64
 _CODE_OFFSET: Final = (1 + len(_CONTINUED)) * _SLOT_BYTES
-_SLEEP: Final = forward.CODE[forward.SLEEP_OFFSET - _CODE_OFFSET : forward.SLEEP_END_OFFSET - _CODE_OFFSET]
-_ENDBR64, _LOAD_VALUE = b"\xf3\x0f\x1e\xfa", b"\x48\x8b\x07"  # the latter is mov (%rdi), %rax
+_OBSOLETE: Final = ("query_module", "create_module", "get_kernel_syms")
+"""These only fail with ENOSYS.  They are written in assembly, so no compiler option gives them a stack frame."""
 
 
 def hook_process(threads: Sequence[Tracee], semaphores: Collection[int]) -> None:
@@ -74,29 +74,29 @@ def _plan(
 ) -> tuple[bytes, dict[int, bytes], list[range]]:
     """The contents of the `page`, the jumps to it by address, and the addresses at which no thread may continue."""
     try:
-        found = find_functions(main.read, mappings, code, (*_CALLED, *_CONTINUED, *_REPLACED))
-        room = _room_for_sleep(main, found["sem_trywait"])
-        called = (*(found[name].start for name in _CALLED), room or page + forward.SLEEP_OFFSET)
+        found = find_functions(main.read, mappings, code, (*_CALLED, *_CONTINUED, *_REPLACED, *_OBSOLETE))
+        sleep = _sleep_in(*(found[name] for name in _OBSOLETE))
+        called = (*(found[name].start for name in _CALLED), found[_OBSOLETE[0]].start + JUMP_BYTES)
         content = struct.pack("=8x3Q", *called).ljust(_SLOT_BYTES, b"\0")
-        replaced = [found[name][1:] for name in _REPLACED]
+        replaced = [found[name][1:] for name in _REPLACED] + [function[1:] for function in sleep]
         for name in _CONTINUED:
             function = found[name]
             text = main.read(function.start, len(function))
             length, trampoline = relocate_prologue(text, function.start, page + len(content))
             content += trampoline.ljust(_SLOT_BYTES, b"\xcc")
             replaced.append(function[1:length])
-        if any(len(found[name]) < JUMP_BYTES for name in _REPLACED):
+        if any(len(found[name]) < JUMP_BYTES for name in _REPLACED) or any(len(at) < len(sleep[at]) for at in sleep):
             raise ValueError("a function is too short")
     except ValueError as error:
         raise ValueError(Why.SEMAPHORE_REDIRECTION(error=str(error))) from error
     entries = {found[name].start: page + offset for name, offset in (_CONTINUED | _REPLACED).items()}
     patches = {at: relative(JUMP, at, target) for at, target in entries.items()}
-    if room:
-        patches[found["sem_trywait"].start] += _SLEEP
-    return content + forward.CODE, patches, replaced
+    return content + forward.CODE, patches | {at.start: text for at, text in sleep.items()}, replaced
 
 
-def _room_for_sleep(main: Tracee, function: range) -> int:
-    """The address after the function's jump if `sleep` of forward.c fits there and the function has no frame, or 0."""
-    has_frame = not main.read(function.start, len(function)).removeprefix(_ENDBR64).startswith(_LOAD_VALUE)
-    return 0 if has_frame or len(function) < JUMP_BYTES + len(_SLEEP) else function.start + JUMP_BYTES
+def _sleep_in(first: range, second: range, third: range) -> dict[range, bytes]:
+    """New code for two of the obsolete functions: a jump to the third, and then a part of `sleep` of forward.c."""
+    page = bytes(_CODE_OFFSET) + forward.CODE
+    head = relative(JUMP, first.start, third.start) + page[forward.SLEEP_OFFSET : forward.SLEEP_REST_OFFSET]
+    rest = relative(JUMP, second.start, third.start) + page[forward.SLEEP_REST_OFFSET : forward.SLEEP_END_OFFSET]
+    return {first: head + relative(JUMP, first.start + len(head), second.start + JUMP_BYTES), second: rest}
