@@ -182,7 +182,7 @@ def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, objec
     try:
         images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
         tree = _process_tree(request.pid)
-        empty = find_empty_packets(tree, _external_inodes(request.external))
+        empty = find_empty_packets(tree, _external_inodes(request.external), request.hidden_fds)
         reserved = {pid: ranges for pid in tree if (ranges := reserved_ranges(pid))}
         with _criu_access(request, reserved):
             result = _run_worker(request, place, images_fd)

@@ -26,8 +26,6 @@ from migrated.relay.messages import Broken, Closed, EndOfInput
 
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
-_SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
-_SEND_BUFFER_BYTES = 16 << 20
 
 
 class SocketSource(Source):
@@ -189,14 +187,6 @@ def unread_in(sock: socket.socket) -> bytes:
     finally:
         sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, before)
     return b"".join(parts)
-
-
-def enlarge_send_buffer(sock: socket.socket) -> None:
-    """Enlarge the send buffer, so that the socket can forward whatever another socket could send."""
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _SEND_BUFFER_BYTES)
-    except PermissionError:  # a user gets as much as net.core.wmem_max allows
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
 
 
 def refuse_descriptors(sock: socket.socket) -> None:

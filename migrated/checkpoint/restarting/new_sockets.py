@@ -16,11 +16,11 @@ from typing import Final
 
 from migrated.checkpoint.file.channels import SavedSocket
 from migrated.checkpoint.restarting.new_paths import NewPaths
+from migrated.linux.queues import send_unread
 from migrated.linux.socket_options import RESET_AT_CLOSE, set_options
 from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
-from migrated.probe.sockets.unix_diag import unix_sockets
+from migrated.probe.sockets.unix_diag import ENDS_RECEIVING, ENDS_SENDING, unix_sockets
 from migrated.resources.inet.proxy_namespace import normalize_address
-from migrated.resources.unix.internal import ENDS_RECEIVING, ENDS_SENDING, send_unread
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 

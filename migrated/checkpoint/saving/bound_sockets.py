@@ -26,12 +26,11 @@ from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
 from migrated.probe.sockets.peek import peek_queue
 from migrated.probe.sockets.state import copy_socket, has_peer, polled, sockets_of, was_connected
-from migrated.probe.sockets.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
+from migrated.probe.sockets.unix_diag import ENDS_SENDING, OPEN_FILE, UnixSocket, unix_sockets
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.new_listeners import backlog_of
 from migrated.resources.inet.replacement.tcp_queues import is_shut, read_received, read_sent
 from migrated.resources.inet.uncarried import uncarried_reasons
-from migrated.resources.unix.internal import ENDS_SENDING
 
 _SO_NETNS_COOKIE: Final = 71
 _REFILLED_SHARE: Final = 0.75

@@ -20,6 +20,7 @@ _SOCKET = struct.Struct("=BBBBIII")
 _TIMEOUT_S = scaled(5.0)
 OPEN_FILE = 0x89E0
 """SIOCUNIXFILE of linux/un.h, the ioctl that opens the file to which a socket is bound."""
+ENDS_RECEIVING, ENDS_SENDING = 1, 2
 ESTABLISHED, LISTENS = 1, 10
 """States of a socket (include/net/tcp_states.h)."""
 
@@ -30,7 +31,7 @@ class UnixSocket(msgspec.Struct, frozen=True):
     `peer`: the peer's inode; 0 if there is no peer, or no process holds it.
     `waiting`: the number of bytes to be read, or of connections to be accepted.
     `name`: the address to which it is bound, or b"".
-    `shutdown`: 1 if it no longer receives, 2 if it no longer sends, 3 for both.
+    `shutdown`: the bits ENDS_RECEIVING and ENDS_SENDING.
     `file`: the lower 32 bits of the inode number of its socket file; 0 if it has none.
     `backlog`: for a listener, what listen(2) has given it.
     """

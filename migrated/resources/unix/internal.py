@@ -16,18 +16,18 @@ from typing import TYPE_CHECKING
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import hurried, run_in_deputy
+from migrated.images.empty_packets import renew_packets
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside, open_current
 from migrated.linux.procfs import innermost_id
+from migrated.linux.queues import send_unread
 from migrated.linux.socket_options import read_options, set_options
 from migrated.probe.sockets.peek import peek_queue
 from migrated.probe.sockets.state import copy_socket
-from migrated.probe.sockets.unix_diag import UnixSocket
+from migrated.probe.sockets.unix_diag import ENDS_RECEIVING, ENDS_SENDING, UnixSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.tracee import Tracee
-from migrated.relay.ancillary import rights
 from migrated.relay.home_end import socket_of
-from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.details import connection_name, credentials_of
 from migrated.resources.unix.messages import InternalSocket, Peer
 from migrated.resources.unix.unreachable_names import UnreachableNames
@@ -36,7 +36,6 @@ from omprotocol.errors import MosixError
 if TYPE_CHECKING:  # it imports both sides of a move, which the restart of a checkpoint would wait for
     from migrated.resources.unix.in_flight import PassingQueue
 
-ENDS_RECEIVING, ENDS_SENDING = 1, 2
 _ENDED = ENDS_RECEIVING | ENDS_SENDING
 
 
@@ -66,19 +65,14 @@ def read_sockets(
         ):
             continue
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
+            if one.peer:
+                renew_packets(sock, holders[one.peer][0], holders[one.peer][1].fd, known)
             if passing and file.link in passing:
                 parts, passed = passing[file.link]
             else:
                 (parts, has_descriptors), passed = peek_queue(sock) if one.is_connected else ([], False), {}
                 if has_descriptors:
                     continue
-                if (
-                    b"" in parts
-                    and one.type == socket.SOCK_DGRAM
-                    and one.peer
-                    and not one.shutdown | known[one.peer].shutdown
-                ):
-                    _send_again(sock, holders[one.peer][0], holders[one.peer][1].fd, parts)
             peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
             options, name = read_options(sock), connection_name(sock)
             found.append(InternalSocket(file.link, peer, sock.type, parts, one.shutdown, options, name, passed))
@@ -90,15 +84,6 @@ def _peer_pid(sock: socket.socket) -> int:
     with contextlib.suppress(OSError):  # it has none, or that has ended
         return innermost_id(credentials_of(sock)[0])
     return 0
-
-
-def _send_again(sock: socket.socket, pid: int, peer_fd: int, datagrams: list[bytes]) -> None:
-    """Renew the queue, because a later dump could not peek at the same empty datagrams."""
-    with copy_socket(pid, peer_fd) as peer:
-        with contextlib.suppress(BlockingIOError):
-            while True:
-                sock.recv(1, socket.MSG_DONTWAIT)
-        send_unread(peer, datagrams, {})
 
 
 class RecreatedSockets:
@@ -213,16 +198,6 @@ def _pair_of_deputy(kind: int, scratch: int, deputy: Tracee) -> list[socket.sock
     finally:
         for fd in numbers:
             deputy.call(Call.CLOSE, fd)
-
-
-def send_unread(sender: socket.socket, parts: Iterable[bytes], passed: Mapping[int, list[int]]) -> None:
-    """Send the data that the other end had not read.  `passed`: the descriptors of a part, by its index."""
-    usual_bytes = sender.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-    enlarge_send_buffer(sender)
-    for at, part in enumerate(parts):
-        if sender.sendmsg([part], rights(passed.get(at, ())), socket.MSG_DONTWAIT) != len(part):
-            raise BlockingIOError("a socket does not take what was in it")
-    sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, usual_bytes // 2)  # the kernel doubles what it is given
 
 
 def _set(sock: socket.socket, spec: InternalSocket) -> None:

@@ -13,13 +13,13 @@ from functools import partial
 from pathlib import Path
 
 from migrated.linux.credentials import Credentials
+from migrated.linux.queues import enlarge_send_buffer
 from migrated.linux.socket_options import Option
 from migrated.probe.sockets.state import polled
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay, peer_of, socket_of, type_of
 from migrated.relay.joins import forward, join_while_held, peer_user
 from migrated.relay.packet_framing import unframed
-from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, connect_to
 from migrated.resources.unix.messages import InternalSocket

@@ -91,6 +91,16 @@ def test_a_pair_names_its_maker_as_the_peer_after_a_return(home: Node) -> None:
         assert ask(job, "set(map(peer, (*early, *late))), late[1].recv(9)") == f"({{{job.pid}}}, b'unread')"
 
 
+def test_empty_packets_move_although_they_have_been_peeked_at(home: Node) -> None:
+    """As by a move that has failed, or for a recovery point."""
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, "a, b = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK); 0")
+        for place in (2, 3, "home"):
+            assert ask(job, "a.send(b''), a.send(b'a'), b.recv(9, socket.MSG_PEEK)") == "(0, 1, b'')"
+            migrate(home, job, place)
+            assert ask(job, "b.recv(9), b.recv(9), select.select([b], [], [], 0)[0]") == "(b'', b'a', [])"
+
+
 def test_a_job_connects_to_its_own_listener_without_a_recall(home: Node) -> None:
     connect = "(c := socket.socket(socket.AF_UNIX)).connect('/tmp/own-listener')"
     with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
