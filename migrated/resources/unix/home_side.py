@@ -21,6 +21,7 @@ from migrated.resources.unix.messages import (
     PeerRequest,
     SocketDetails,
 )
+from migrated.resources.unix.original_pairs import SocketPair, original_pairs
 from migrated.resources.unix.return_side import ReturningUnix
 from migrated.wire.messages import Message, Prepare
 
@@ -39,6 +40,8 @@ class HomeUnix(HomeSide):
         """By relay: the options that its socket had when the tree left."""
         self._early: list[ConnectRequest] | None = []
         """The requests of a body that runs before its move is complete; None afterwards."""
+        self._originals: list[SocketPair] = []
+        self._copies = contextlib.ExitStack()
         self._sockets: HomeSockets  # from `holding` on: the user is known only once the tree is frozen
 
     @contextlib.contextmanager
@@ -49,12 +52,14 @@ class HomeUnix(HomeSide):
             relay.is_shared = bool(relays.other_ends.get(relay.descriptor.key))
             with socket_of(relay.fd) as sock:
                 self._options[relay.number] = read_options(sock)
-        yield
+        with self._copies:
+            yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is None:
             details = read_details({pid: pid for pid in self.home.pids}, {})
             prepare.add(SocketDetails([one for one in details if one.fd not in self.home.tree.dormant]))
+            self._originals = list(original_pairs(self.home.tree, self._copies))
         else:
             prepare.add(move.dumped.section(SocketDetails))
 
@@ -86,6 +91,6 @@ class HomeUnix(HomeSide):
                 session.link.post(reply)
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        side = ReturningUnix(self.home, back, self._options)
+        side = ReturningUnix(self.home, back, self._options, self._originals)
         back.reasons += side.reasons()
         return contextlib.closing(side)

@@ -30,6 +30,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.relay.home_end import socket_of
 from migrated.resources.unix.details import connection_name, credentials_of
 from migrated.resources.unix.messages import InternalSocket, Peer
+from migrated.resources.unix.original_pairs import SocketPair, reset_pair, take_original
 from migrated.resources.unix.unreachable_names import UnreachableNames
 from omprotocol.errors import MosixError
 
@@ -91,6 +92,7 @@ class RecreatedSockets:
 
     `directory`: a private directory to create.  A pair that holds descriptors stays empty until `pass_descriptors`.
     `deputies`: by PID, those that can make a pair, so that SO_PEERCRED names the same process as before.
+    `originals`: pairs to use if no deputy can.  These too change only in `pass_descriptors`.
     """
 
     def __init__(
@@ -99,8 +101,9 @@ class RecreatedSockets:
         user: Credentials,
         directory: Path,
         deputies: Mapping[int, Deputy] | None = None,
+        originals: Iterable[SocketPair] = (),
     ) -> None:
-        self._deputies = deputies or {}
+        self._deputies, self._originals = deputies or {}, list(originals)
         self._held = contextlib.ExitStack()
         self._names = UnreachableNames(directory)
         self._held.callback(self._names.close)
@@ -147,11 +150,18 @@ class RecreatedSockets:
         if one.peer is None:
             self._make_unconnected(one, user)
             return
-        names = one.name, other.name if other is not None else b""
-        first, second = map(self._held.enter_context, _pair(one.type, names, user, self._deputies.get(one.peer_pid)))
-        for end, name in zip((first, second), names, strict=True):
-            self._names.give(end, name)
-        if one.passed or (other is not None and other.passed):
+        ends = [one] if other is None else [one, other]
+        has_maker = one.peer_pid in self._deputies and one.peer_pid == ends[-1].peer_pid
+        if original := None if has_maker else take_original(self._originals, ends):
+            first, second = (self._held.enter_context(socket_of(end.fileno())) for end in original)
+            self._unfilled.append(lambda _: reset_pair(original))
+        else:
+            names = one.name, other.name if other is not None else b""
+            made = _pair(one.type, names, user, self._deputies.get(one.peer_pid))
+            first, second = map(self._held.enter_context, made)
+            for end, name in zip(made, names, strict=True):
+                self._names.give(end, name)
+        if original or one.passed or (other is not None and other.passed):
             self._unfilled.append(partial(_fill_pair, first, second, one, other))
         else:
             _fill_pair(first, second, one, other, {})

@@ -1,6 +1,7 @@
-"""Unix sockets in a restore in place: relayed ones get the body's options, internal ones are new."""
+"""Unix sockets in a restore in place: relayed ones get the body's options, internal ones its data too."""
 
 import contextlib
+import itertools
 import logging
 import os
 import socket
@@ -19,6 +20,7 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 from migrated.resources.unix.in_flight import recreate
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
+from migrated.resources.unix.original_pairs import SocketPair
 from migrated.resources.unix.unread_return import (
     can_join,
     copy_shutdown,
@@ -33,10 +35,12 @@ _log = logging.getLogger(__name__)
 
 
 class ReturningUnix(ReturnSide):
-    def __init__(self, home: Home, back: Return, departed: Mapping[int, list[Option]]) -> None:
-        """`departed`: by relay, the options that its socket had when the tree left."""
+    def __init__(
+        self, home: Home, back: Return, departed: Mapping[int, list[Option]], originals: Sequence[SocketPair]
+    ) -> None:
+        """`departed`: by relay, the options that its socket had when the tree left.  `let_go` closes `originals`."""
         super().__init__(home, back)
-        self._departed = departed
+        self._departed, self._originals = departed, originals
         links = back.captured.links
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
@@ -62,7 +66,8 @@ class ReturningUnix(ReturnSide):
         if any(file.shared is not None and file.shared not in held for file in self._passed):
             raise BadMessage("a descriptor in flight is not the tree's")
         user, names = self.home.user, self.home.work_dir / "names"
-        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names, self.home.all_deputies)
+        deputies = self.home.all_deputies
+        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names, deputies, self._originals)
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
             self._pairs[link] = replace_socket(self._relays[link], link, data, options, names)
@@ -106,6 +111,8 @@ class ReturningUnix(ReturnSide):
             except OSError as error:  # a process has been killed
                 _log.error("relay.input_lost", extra={"pipe": "a unix socket", "why": error.strerror})
         self._join_connections()
+        for end in itertools.chain(*self._originals):
+            end.close()
         self.close()
 
     def close(self) -> None:

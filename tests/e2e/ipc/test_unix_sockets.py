@@ -4,6 +4,7 @@ import pytest
 
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.support.fault_lab import failing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -89,6 +90,45 @@ def test_a_pair_names_its_maker_as_the_peer_after_a_return(home: Node) -> None:
         ask(job, "(late := socket.socketpair(type=socket.SOCK_DGRAM)), late[0].send(b'unread')")
         migrate(home, job, "home")
         assert ask(job, "set(map(peer, (*early, *late))), late[1].recv(9)") == f"({{{job.pid}}}, b'unread')"
+
+
+def test_a_pair_names_a_maker_outside_the_tree_after_a_return(home: Node) -> None:
+    """The parent has closed its copies.  A return fails before one succeeds."""
+    parent = f"""import os, select, socket
+(a, b), (c, d), (e, f) = pairs = [socket.socketpair(type=kind) for kind in (1, 5, 1)]
+a.send(b'read away, '), c.send(b'read away'), (loop := select.epoll()).register(b, select.EPOLLIN)
+if not os.fork():
+    exec({PAIRS!r})
+[one.close() for one in (loop, *sum(pairs, ()))], os.close(0), os.wait()
+"""
+    with start(home, PYTHON, "-c", parent, user="om") as job:
+        worker = ask(job, "os.getpid()")
+        home.wait_for(lambda: not home.path_of(f"/proc/{job.pid}/fd/0").is_symlink(), "the parent's closes")
+        for place in ("2", "3"):
+            home.run(["migrate", worker, place])
+        ask(job, "b.recv(99), d.recv(99), a.send(b'unread'), a.shutdown(1), c.send(b''), c.send(b'p'), e.close()")
+        with failing(home, f"home-last-step-{worker}"):
+            assert home.run(["migrate", worker, "home"], check=False).returncode
+        home.run(["migrate", worker, "home"])
+        assert ask(job, "set(map(peer, (a, b, c, d, f)))") == f"{{{job.pid}}}"
+        assert ask(job, "loop.poll(0) == [(b.fileno(), select.EPOLLIN)]") == "True"
+        got = ask(job, "[end.recv(99, socket.MSG_DONTWAIT) for end in (b, b, d, d, f)]")
+        assert got == "[b'unread', b'', b'', b'p', b'']"
+        assert ask(job, "c.close() or d.recv(9, socket.MSG_DONTWAIT)") == "b''"
+
+
+def test_a_connection_within_the_tree_names_both_its_ends_after_a_return(home: Node) -> None:
+    client = (
+        "s.close(), (c := socket.socket(1)).connect('/tmp/within'), [c.send(b'%d' % peer(c)) for _ in c.makefile()]"
+    )
+    with start(home, PYTHON, "-c", PAIRS, user="om") as job:
+        ask(job, "(s := socket.socket(1)).bind('/tmp/within'), s.listen()")
+        child = ask(job, f"os.fork() or ({client}, os._exit(0))")
+        ask(job, "(a := s.accept()[0]), s.close()")
+        for place in (2, "home", 2, "home"):
+            migrate(home, job, place)
+            assert ask(job, r"peer(a), a.send(b'\n') and int(a.recv(9))") == f"({child}, {job.pid})"
+        assert ask(job, "a.close() or os.wait()[1]") == "0"
 
 
 def test_empty_packets_move_although_they_have_been_peeked_at(home: Node) -> None:
