@@ -36,6 +36,7 @@ from migrated.ptrace.restart_registers import with_time_left
 from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
+from migrated.ptrace.timer_overruns import carry_overruns
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.vdso import leave_vdso, read_vdso, without_proxy
 from omprotocol.errors import MosixError
@@ -64,6 +65,7 @@ class BodySnapshot:
                 tracee.prepare()
             leave_vdso(self._tracees)
             self.state = self._read()
+            carry_overruns(self._tracees, self.state)
         except BaseException as error:
             self.release(kill=False)
             if isinstance(error, MosixError) or not isinstance(error, Exception):

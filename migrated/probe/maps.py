@@ -282,6 +282,17 @@ def heap_start(pid: int) -> int:
     return read_stat(pid).start_brk
 
 
+def has_waiting_timer(pid: int) -> bool:
+    """Whether the signal of a POSIX timer is pending and blocked.  CRIU would lose its overrun count."""
+    timers = sum({1 << int(timer["signal"].partition("/")[0]) >> 1 for timer in read_timers(pid)})
+    for tid in os.listdir(f"/proc/{pid}/task") if timers else ():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
+            status = status_fields(f"{pid}/task/{tid}")
+            if (int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)) & int(status["SigBlk"], 16) & timers:
+                return True
+    return False
+
+
 def read_timers(pid: int) -> list[dict[str, str]]:
     """The POSIX timers of /proc/PID/timers, one dictionary each with `ID`, `signal`, `notify`, `ClockID`."""
     timers: list[dict[str, str]] = []

@@ -88,7 +88,10 @@ class OpenFile(msgspec.Struct, array_like=True):
 
 
 class Timer(msgspec.Struct, array_like=True):
-    """A POSIX timer as it must be armed: `setting` is struct itimerspec."""
+    """A POSIX timer as it must be armed: `setting` is struct itimerspec.
+
+    `late_ns`: if not 0, it has expired so long ago, and its signal is still to be taken (see timer_overruns.py).
+    """
 
     number: int
     clock: int
@@ -97,6 +100,7 @@ class Timer(msgspec.Struct, array_like=True):
     value: int
     tid: int
     setting: bytes
+    late_ns: int = 0
 
 
 class Program(msgspec.Struct, array_like=True):

@@ -5,10 +5,10 @@ import fcntl
 import os
 
 from migrated.core.reasons.staying import Why
-from migrated.linux.procfs import fdinfo_field, status_fields
+from migrated.linux.procfs import fdinfo_field
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
-from migrated.probe.maps import read_timers
+from migrated.probe.maps import has_waiting_timer, read_timers
 from migrated.probe.relatives import is_exiting
 from migrated.probe.status import ProcessStatus, limits_cpu_time, read_profile, read_rlimits, state_of
 from omprotocol.reason import NO_REASON, Reason
@@ -22,7 +22,7 @@ def uncarried_reason(facts: ProcessStatus, descriptors: list[Descriptor]) -> Rea
             return Why.CPU_LIMIT()
         if any(int(timer["ClockID"]) < 0 for timer in read_timers(pid)):
             return Why.CPU_TIMER()
-        if _has_waiting_timer(pid):
+        if has_waiting_timer(pid):
             return Why.TIMER_PENDING()
         if all(facts.uids) and _is_closed(pid):
             return Why.NOT_DUMPABLE()
@@ -34,17 +34,6 @@ def uncarried_reason(facts: ProcessStatus, descriptors: list[Descriptor]) -> Rea
             if _has_owner(pid, entry.fd):
                 return Why.NOTIFIED_DIRECTORY(path=entry.target)
     return NO_REASON
-
-
-def _has_waiting_timer(pid: int) -> bool:
-    """Whether the signal of a POSIX timer is pending and blocked.  Linux cannot set its overrun count."""
-    timers = sum({1 << int(timer["signal"].partition("/")[0]) >> 1 for timer in read_timers(pid)})
-    for tid in os.listdir(f"/proc/{pid}/task") if timers else ():
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
-            status = status_fields(f"{pid}/task/{tid}")
-            if (int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)) & int(status["SigBlk"], 16) & timers:
-                return True
-    return False
 
 
 def _is_closed(pid: int) -> bool:

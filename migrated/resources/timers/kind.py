@@ -2,19 +2,22 @@
 
 Before Linux 6.15 a new timer gets the next number of its process's counter.  The counter of a new deputy begins at 0,
 and can be advanced.  That of an original is unknown, and may be ahead of its body's.
+
+Also keeps a guest from moving on while CRIU would lose the overrun count of a timer.
 """
 
 from collections.abc import Container
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
 from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.probe.maps import read_status
+from migrated.probe.maps import has_waiting_timer, read_status
 from migrated.ptrace.posix_timers import SKIPPED_IDS_MAX
-from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide, Obstacle, Severity
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.interface.resource import Resource
@@ -70,6 +73,10 @@ class GuestTimers(GuestSide):
             return False
         self.guest.recall(listener, call, Cause.PRECAUTION, "create a POSIX timer")
         return True
+
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
+        is_waiting = for_dump and any(map(has_waiting_timer, pids))
+        return [Obstacle(Why.TIMER_PENDING(), Severity.TRANSIENT)] if is_waiting else []
 
 
 TIMERS = Resource("timers", home=HomeTimers, guest=GuestTimers, placer=[PlacerTimers], placed=per_job(GuestTimers))

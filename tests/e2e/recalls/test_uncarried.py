@@ -6,6 +6,7 @@ import pytest
 
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.e2e.recalls.test_recall import where
+from tests.support.fault_lab import failing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 REQUESTS = {
@@ -113,6 +114,24 @@ def test_it_stays_while_it_has_what_a_move_would_change(home, reason, taking, en
         assert reason in home.run(["migrate", str(job.pid), "2"], check=False).stderr
         ask(job, ending)
         migrate(home, job, 2)
+
+
+def test_a_timer_comes_home_with_its_overruns_and_one_signal(home):
+    """The timer has a period of 100 s, and has first expired 250 s ago."""
+    event = "struct.pack('qiii44x', 0, 40, {}, os.getpid())"
+    arm = "libc.timer_settime({}, 1, struct.pack('4q', 100, 0, int(time.time()) - {}, 0), None)"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, "import signal, time; timers = ctypes.c_long(), ctypes.c_long(); signal.pthread_sigmask(0, [40])")
+        for index, notify in enumerate((4, 0)):  # for the thread, and for the process
+            assert ask(job, f"libc.timer_create(0, {event.format(notify)}, ctypes.byref(timers[{index}]))") == "0"
+        migrate(home, job, 2)
+        assert ask(job, f"{arm.format('timers[0]', 250)}, {arm.format('timers[1]', 750)}") == "(0, 0)"
+        assert "the blocked signal of one of its timers" in home.run(["migrate", str(job.pid), "3"], check=False).stderr
+        with failing(home, f"home-last-step-{job.pid}"):
+            assert home.run(["migrate", str(job.pid), "home"], check=False).returncode
+        migrate(home, job, "home")
+        assert ask(job, "len([*iter(lambda: signal.sigtimedwait([40], 0), None)])") == "2"
+        assert ask(job, "[*map(libc.timer_getoverrun, timers)]") == "[2, 7]"
 
 
 def test_a_child_inherits_a_terminal_that_was_taken_away(home):
