@@ -61,6 +61,14 @@ def frame_bytes(head: bytes) -> int:
     return size_bytes if mark == _FRAME_MARK and _COMPONENTS_AT < size_bytes < 1 << 16 else 0
 
 
+def is_whole_frame(start: bytes) -> bool:
+    """Whether these bytes begin with the registers of a signal frame, whose marks have not been overwritten."""
+    if len(start) < FXSAVE_BYTES or _FRAME_HEAD.unpack_from(start, _ENABLED_AT)[0] != _FRAME_MARK:
+        return False
+    size_bytes = frame_bytes(start)  # 0 on a processor without XSAVE
+    return not size_bytes or start[size_bytes - len(_FRAME_END) : size_bytes] == _FRAME_END
+
+
 def converted_frame(frame: bytes, theirs: XsaveLayout, ours: XsaveLayout) -> bytes | None:
     """The registers of a signal frame for a kernel with the layout `ours`, in as many bytes; None if they do not fit.
 

@@ -43,7 +43,8 @@ async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wa
     for _ in range(_TRIES):
         waits = await freeze_settled(guest, calls)
         tree_pids = jail.pids()
-        if not (why := _transient_reason(tree_pids)):
+        why = _transient_reason(tree_pids) or handler_reason(tree_pids, converts_registers=guest.converts_registers)
+        if not why:
             found = await guest.obstacles(tree_pids, for_dump=True)
             why = found.get(Severity.TRANSIENT) or (found.get(Severity.UNSETTLED, "") if loop.time() < soon_s else "")
             if not why:

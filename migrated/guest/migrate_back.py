@@ -98,7 +98,7 @@ class GuestCapture:
         set_remaining_timeouts(snapshots, waits)
         capture = cls(guest, snapshots, zombies)
         try:
-            capture._frames.adapt(snapshots.values() if calls.recalls.is_recalled else (), guest.home_registers)
+            capture._frames.adapt(snapshots.values(), guest.home_registers, converts_registers=guest.converts_registers)
         except BaseException:
             capture.release()
             raise

@@ -70,8 +70,7 @@ async def freeze_settled(
             transient = _transient_reason(tree_pids)
         except PermissionError:  # the survey has found no tracer, so the catcher has come since
             transient = Why.BEING_PLACED()
-        if attempt >= COMPARING_TRIES:
-            transient = transient or handler_reason(tree_pids, converts_registers=converts_registers)
+        transient = transient or handler_reason(tree_pids, converts_registers=converts_registers)
         waits_briefly = attempt < COMPARING_TRIES and (may_compare_files(tree_pids) or is_in_handler(tree_pids))
         is_late = time.monotonic() > soon_s or attempt == _FREEZE_TRIES - 1
         if not (transient or waits_briefly) and (is_late or not is_unsettled(tree_pids)):

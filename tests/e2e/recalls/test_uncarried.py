@@ -27,6 +27,8 @@ static void answer(const char *line, char byte) {
     for (write(1, line, 6); byte != '\n' && read(0, &byte, 1) == 1;) continue;
 }
 static void handler(int signo, siginfo_t *info, void *context) {
+    volatile char deep[200 << 10];
+    deep[0] = 0;
     if (!has_waited && ((ucontext_t *)context)->uc_mcontext.gregs[REG_RIP] - getauxval(AT_SYSINFO_EHDR) < 8192)
         setitimer(ITIMER_REAL, &(struct itimerval){0}, 0), answer("waits\n", 0), has_waited = 1;
 }
@@ -38,7 +40,7 @@ int main(void) {
     answer("later\n", 0);
 }
 """
-"""Waits for a line before, in and after a handler that has interrupted the vdso."""
+"""Waits for a line before, in and after a handler that has interrupted the vdso, and uses much stack."""
 ASKS = r"""
 #define _GNU_SOURCE
 #include <pthread.h>
@@ -65,9 +67,11 @@ def test_the_request_brings_it_home_and_keeps_it_there(home, reason):
 
 
 @pytest.mark.needs("gcc")
-def test_no_move_is_made_in_a_handler_that_has_interrupted_the_vdso(home):
-    home.run(["gcc", "-xc", "-", "-o", "/tmp/in_vdso"], data=IN_VDSO.encode())
-    for origin, target in (("home", 2), (2, "home")):
+@pytest.mark.parametrize(("flags", "onward"), [("0", []), ("SA_NODEFER", [(2, 3)])], ids=["plain", "nodefer"])
+def test_no_move_is_made_in_a_handler_that_has_interrupted_the_vdso(home, flags, onward):
+    source = IN_VDSO.replace("SA_RESTART", f"SA_RESTART | {flags}")
+    home.run(["gcc", "-xc", "-", "-o", "/tmp/in_vdso"], data=source.encode())
+    for origin, target in (("home", 2), (2, "home"), *onward):
         with start(home, "/tmp/in_vdso", user="om") as job:
             migrate(home, job, origin)
             assert ask(job, "") == "waits"
