@@ -3,7 +3,6 @@
 Such a call is intercepted if it comes from OWN_CODE, or in some jails from anywhere.  See relay/unhooked_uses.py.
 """
 
-import os
 from collections.abc import Sequence
 from typing import Final
 
@@ -22,7 +21,7 @@ IOCTL, FCNTL, EPOLL_CTL, CLOSE = numbers_of("ioctl fcntl epoll_ctl close")
 FIONREAD, FIONBIO, F_SETFL = 0x541B, 0x5421, 4
 COMMANDS: Final = {IOCTL: (FIONREAD, FIONBIO), FCNTL: (F_SETFL,)}
 """The calls that are intercepted only with these second arguments."""
-_EPOLL_CTL_ADD: Final = 1
+_EPOLL_CTL_ADD, _O_NONBLOCK = 1, 0o4000
 
 
 def is_look(number: int, words: Sequence[int]) -> bool:
@@ -34,5 +33,5 @@ def polled_descriptor(number: int, words: Sequence[int]) -> int | None:
     """The descriptor for which this call enables looks that are not intercepted: by read(2) or by epoll(7)."""
     if (number, words[1] & INT) == (EPOLL_CTL, _EPOLL_CTL_ADD):
         return words[2] & INT
-    sets_flag = (number, words[1] & INT) == (FCNTL, F_SETFL) and words[2] & os.O_NONBLOCK
+    sets_flag = (number, words[1] & INT) == (FCNTL, F_SETFL) and words[2] & _O_NONBLOCK
     return words[0] & INT if sets_flag or (number, words[1] & INT) == (IOCTL, FIONBIO) else None

@@ -44,7 +44,7 @@ def test_each_job_sees_the_numbers_of_home(standing: Standing) -> None:
         ]
         terminal.close()
         for job in jobs:
-            guest: Any = SimpleNamespace(jail=job.placed)
+            guest: Any = SimpleNamespace(jail=job.placed, relays=SimpleNamespace(ordered_links=set))
             arrival: Any = SimpleNamespace(prepare=Prepare({}, []), needs=JailNeeds())
             job.intercept = JobIdentity(guest, arrival, identity, threads).intercept
             assert job.go().output() == at_home

@@ -10,6 +10,7 @@ import ctypes
 import fcntl
 import functools
 import os
+import select
 import signal
 import socket
 import struct
@@ -100,6 +101,36 @@ def write_to_two_outputs(_: Path, line: bytes) -> None:
         os.write(DESCRIPTOR, one)
     while line not in Path(ROWS).read_bytes().splitlines(keepends=True):
         time.sleep(0.05)
+
+
+def open_announced_input() -> None:
+    """A partner sends each line of one pipe back through another, and then makes a file with that name."""
+    Path(ROWS).touch()
+    _DROPPED.mkdir()
+    (questions, asking), (answers, answering) = os.pipe(), os.pipe()
+    _start_partner(functools.partial(_answer_and_announce, answering), questions)
+    os.dup2(asking, DESCRIPTOR)
+    os.dup2(answers, SECOND_DESCRIPTOR)
+    for fd in (asking, answers, answering):
+        os.close(fd)
+
+
+def _answer_and_announce(answering: int, fd: int) -> None:
+    with open(fd, "rb") as questions:
+        for line in questions:
+            os.write(answering, line)
+            (_DROPPED / line.decode().strip()).touch()
+
+
+def take_announced_input(_: Path, line: bytes) -> None:
+    with open(ROWS, "ab") as rows:
+        fcntl.flock(rows, fcntl.LOCK_EX)
+        os.write(DESCRIPTOR, line)
+        while not (_DROPPED / line.decode().strip()).exists():
+            time.sleep(0.001)
+        if not select.select([SECOND_DESCRIPTOR], [], [], 0)[0]:
+            _say(f"the announcement of {line!r} has overtaken it")
+        rows.write(os.read(SECOND_DESCRIPTOR, len(line)))
 
 
 def open_terminal() -> None:

@@ -303,6 +303,9 @@ TASKS = {
     "two-outputs": _with_partner(
         partners.write_to_two_outputs, partners.open_two_outputs, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
     ),
+    "announced-input": _with_partner(
+        partners.take_announced_input, partners.open_announced_input, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
+    ),
     "typed-input": _at_terminal(partners.have_typed, partners.DESCRIPTOR),
     "dev-tty": _at_terminal(partners.have_typed_by_name),
     "watch-folder": _with_partner(partners.drop_file, partners.watch_folder),
