@@ -4,7 +4,6 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from migrated.linux.credentials import peer_ids
@@ -17,7 +16,7 @@ from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up
 from migrated.relay.packet_ends import PacketSource
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.peek_ahead import PeekAheadSource
-from migrated.relay.read_on_demand import SplitPipeSource, TokenSource
+from migrated.relay.read_on_demand import TokenSource
 from migrated.relay.reopen import put_in_front, read_nonblocking, reopen_nonblocking, size_of
 from migrated.wire.relay_spec import RelaySpec
 
@@ -59,7 +58,6 @@ class HomeRelay:
     is_captured: bool = field(default=False, init=False)
     _copied: bytes = b""
     _readers: set[int] = field(default_factory=set)
-    _writers: set[int] = field(default_factory=set)
 
     def attach_sink(self, sink: Sink) -> None:
         """Send the body's output to `sink`, starting with what could not be written before the last move."""
@@ -80,7 +78,6 @@ class HomeRelay:
         # Reading on demand needs a reader that blocks; a non-blocking one cannot be seen to wait.
         waits = descriptor.has_tokens or not (self.packets or descriptor.flags & os.O_NONBLOCK)
         self._readers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_WRONLY}
-        self._writers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_RDONLY}
         self.is_shared = waits and bool(self._readers)
         if self.inward and not (self.is_shared or self._readers or self.packets):
             self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
@@ -107,6 +104,7 @@ class HomeRelay:
     def spec(self, key: str, unread: bytes) -> RelaySpec:
         """Describe this relay for the next host.  `unread`: the input that the last host returned."""
         spec = RelaySpec(self.number, key, self.descriptor.kind, self.inward, self.outward, self.packets, self.is_lent)
+        spec.is_looped = self.descriptor.is_parted and self.inward and not self.descriptor.has_tokens
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
             spec.name, spec.paths = self.own_name if spec.listens else b"", self.paths
@@ -127,16 +125,13 @@ class HomeRelay:
             return hung_up(self.fd) and unread_bytes(self.fd) == len(self._copied)
         return has_no_reader(self.fd)
 
-    def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
+    def pipe_source(self, post: Post) -> Source:
         """Create the paused source that reads this pipe for the body.  Raises OSError."""
         fd = reopen_nonblocking(self.fd, os.O_RDONLY)
         if not self.is_shared:
             return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
         if self.descriptor.has_tokens:
             return TokenSource(self.number, fd, post, paused=True)
-        has_both_ends = self.descriptor.is_parted or (self.is_lent and self._readers <= self._writers)
-        if has_both_ends and call_home is not None:
-            return SplitPipeSource(self.number, fd, post, call_home)
         return PeekAheadSource(self.number, fd, post, self._is_body_sole_reader)
 
     def _is_body_sole_reader(self) -> bool:

@@ -194,7 +194,7 @@ class HomeRelays:
         for relay in filter(None, map(self.find, request.empty)):
             if relay.source is not None and relay.source in self.inputs and relay.source.has_unsent:
                 self.handle(InputWanted(relay.number, ONCE_READABLE_BYTES, is_polling=True))
-        left = self.inputs.confirm(link.order.input)
+        left = self.inputs.confirm(request.number, link.order.input)
         link.post(InputConfirmed(request.number, left + [relay.number for relay in self.relays if relay.front]))
 
     async def _confirm_later(self, link: MessageLink, number: int) -> None:

@@ -24,7 +24,7 @@ from migrated.mfs.protocol.input_doubts import last_doubt_ns, set_mark
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.probe.blocked_reads import awaited_files
 from migrated.relay.guest_table import GuestRelays
-from migrated.relay.messages import ConfirmInput, InputConfirmed, InputInDoubt
+from migrated.relay.messages import Confirmation, ConfirmInput, InputConfirmed, InputInDoubt
 from migrated.relay.needless_calls import NeedlessCalls
 from migrated.relay.output_switches import HoldForRecall
 from migrated.relay.pending_syscalls import PendingSyscalls
@@ -61,6 +61,7 @@ class InputLooks(PendingSyscalls):
         """By thread: the question for which it has waited in vain."""
         self._confirmed_ns: int | None = None
         """The last doubt that home's confirmation covers; None if the link has brought a later one."""
+        self._doubted = -1
         self._left: set[int] = set()
         self._asked_s = 0.0
         self._calls = NeedlessCalls()
@@ -90,9 +91,10 @@ class InputLooks(PendingSyscalls):
     def handle(self, message: InputConfirmed | InputInDoubt) -> None:
         """Take a message from home."""
         if isinstance(message, InputInDoubt):
-            self._confirmed_ns = None
+            self._confirmed_ns, self._doubted = None, message.number
         elif (question := self._asked.pop(message.number, None)) is not None:
-            self._confirmed_ns, self._left = question.doubt_ns, set(message.left)
+            self._confirmed_ns = question.doubt_ns if message.number > self._doubted else None
+            self._left = set(message.left)
             question.answered.set()
         self._update_mark()
 
@@ -121,23 +123,28 @@ class InputLooks(PendingSyscalls):
     async def _settle(self, tid: int, files: set[tuple[int, int]]) -> bool:
         empty, question = self._empty_among(files), self._awaited.pop(tid, None)
         is_confirmed = not self._asked and self._confirmed_ns == last_doubt_ns(self._directory)
-        if question is None and empty and (not is_confirmed or empty & self._left):
+        is_looped = any(self._relays.by_number[number].spec.is_looped for number in empty)
+        if question is None and empty and (not is_confirmed or is_looped or empty & self._left):
+            if is_looped and not await self._is_output_written():
+                return False
             question = self._ask(empty)
         elif not self._asked and (not is_confirmed or now() > self._asked_s + _LEFT_S):
             self._ask(set())  # only to get the mark back
         if question is None or not empty:
             self._update_mark()
             return True
-        try:
-            async with asyncio.timeout(_HELD_S):
-                await question.answered.wait()
-        except TimeoutError:
+        if not await _is_set_soon(question.answered):
             self._awaited[tid] = question
             return False
         await asyncio.sleep(0)  # a copy of a shared pipe's data is written in the loop's next turn
         if is_left := bool(self._empty_among(files) & self._left):  # the job is being moved or recalled
             await asyncio.sleep(_RETRY_S)
         return not is_left
+
+    async def _is_output_written(self) -> bool:
+        is_written = asyncio.Event()
+        self._relays.outputs.after(is_written.set, is_written.set, Confirmation.RELEASED)
+        return await _is_set_soon(is_written)
 
     def _empty_among(self, files: set[tuple[int, int]]) -> set[int]:
         """The relays whose input goes to one of these files, and which have none on this host."""
@@ -164,7 +171,7 @@ class InputLooks(PendingSyscalls):
         for relay in self._relays:
             if relay.sink is None or relay.sink.fd < 0 or relay.sink.broken or relay.spec.is_terminal:
                 continue
-            if relay.spec.relay in self._left or not relay.sink.is_written:
+            if relay.spec.relay in self._left or relay.spec.is_looped or not relay.sink.is_written:
                 level = min(level, _OWN_INPUT_COMPLETE if relay.spec.is_lent or relay.spec.is_shared else _NO_MARK)
         set_mark(self._directory, self._confirmed_ns or last_doubt_ns(self._directory), level)
 
@@ -183,3 +190,10 @@ class InputLooks(PendingSyscalls):
                     self._link.order.input_marks.add(self._link.job, directory)
                 on_error.pop_all()
             self._directory = directory
+
+
+async def _is_set_soon(event: asyncio.Event) -> bool:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_HELD_S):
+            await event.wait()
+    return event.is_set()

@@ -34,7 +34,9 @@ class InputOrder:
         self._reading: Input | None = None
         self._server: PendingInput | None = None
         """Set from the first confirmation on."""
-        self._has_read = self._is_confirmed = False
+        self._has_read = False
+        self._confirmed: int | None = None
+        """The number of the last confirmation, until a message has put it in doubt."""
 
     def __contains__(self, source: Input) -> bool:
         return source.fd in self._inputs
@@ -76,19 +78,19 @@ class InputOrder:
 
     def updates(self) -> Iterable[Message]:
         """For `MessageLink.updates`.  The data of an input announces no later data of the same input."""
-        if not self._is_confirmed or all(one is self._reading for one in self._ready()):
+        if self._confirmed is None or all(one is self._reading for one in self._ready()):
             return ()
-        self._is_confirmed = False
-        return (InputInDoubt(),)
+        number, self._confirmed = self._confirmed, None
+        return (InputInDoubt(number),)
 
-    def confirm(self, server: PendingInput) -> list[int]:
+    def confirm(self, number: int, server: PendingInput) -> list[int]:
         """Send all input that is waiting, and watch for more.  Returns the relays for which some is left."""
         self._end_watch()
         server.unread.register(self._unread, select.EPOLLIN)
         server.confirms()
         for source in list(self._inputs.values()):
             self._leave(source, is_left=source.catch_up())
-        self._server, self._is_confirmed = server, True
+        self._server, self._confirmed = server, number
         return [self._inputs[fd].relay for fd in self._left]
 
     def _leave(self, source: Input, *, is_left: bool) -> None:
@@ -121,4 +123,4 @@ class InputOrder:
             self._note_read(has_read=False)
             if not self._server.unread.closed:
                 self._server.unread.unregister(self._unread)
-            self._server, self._is_confirmed = None, False
+            self._server, self._confirmed = None, None

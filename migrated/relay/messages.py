@@ -164,10 +164,11 @@ class InputConfirmed(Message, tag="InputConfirmed"):
 
 
 class InputInDoubt(Message, tag="InputInDoubt"):
-    """From home: the next message may announce input that has not been sent."""
+    """From home: the next message may announce input that has come since the confirmation with this number."""
 
     is_effect = False
-    delivery = Delivery.STREAM
+    delivery = Delivery.URGENT
+    number: int
 
 
 class SocketOptions(Section):

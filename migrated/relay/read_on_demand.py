@@ -15,7 +15,6 @@ import os
 import select
 import socket
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
@@ -36,8 +35,6 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _RARE_PAUSE_S = 1.0
 _WORKERS_DELAY = 0.25
 """A worker gets input later by at most this part of the time for which it has left that input unread."""
-_POLL_S, _UNREAD_S, _QUEUED_S = 0.25, 3.0, 60.0
-"""Data that was in a pipe before the move, or that a reader left, is probably a work queue and may stay longer."""
 RECALL_PAUSE_S = 0.25
 """Input for which a recall was requested is announced again after this time, in case the body is still away."""
 _ENDS = select.POLLRDHUP | select.POLLHUP
@@ -132,30 +129,6 @@ class TokenSource(SharedSource):
 
     def _take_wanted(self) -> int:
         return min(super()._take_wanted(), 1)
-
-
-class SplitPipeSource(SharedSource):
-    """Reads on demand a pipe of which the body, or every other reader, has both ends.  Paused at first.
-
-    Data that stays unread may be meant for a body that polls without blocking, and so would never get it. In that case
-    `call_home` is called, once.
-    """
-
-    def __init__(self, relay: int, fd: int, post: Post, call_home: Callable[[], None]) -> None:
-        super().__init__(relay, fd, post, paused=True)
-        self._call_home = call_home
-        self._later(_POLL_S, partial(self._poll, unread_bytes(fd), _QUEUED_S))
-
-    def _poll(self, before_bytes: int, left_s: float) -> None:
-        queued_bytes = unread_bytes(self.fd)
-        if not before_bytes or not queued_bytes:
-            left_s = _UNREAD_S
-        elif queued_bytes < before_bytes:
-            left_s = _QUEUED_S
-        if left_s > 0:
-            self._later(_POLL_S, partial(self._poll, queued_bytes, left_s - _POLL_S))
-        else:
-            self._call_home()
 
 
 class SharedSocketSource(OnDemand, SocketSource):

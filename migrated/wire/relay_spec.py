@@ -29,7 +29,8 @@ class RelaySpec(msgspec.Struct):
     `is_shared`: processes at home have the connection too, so a shutdown differs from a close.
 
     Pipes: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
-    follows it, or the pipe has no reader.  `size_bytes`: the capacity, 0 for the default.
+    follows it, or the pipe has no reader.  `size_bytes`: the capacity, 0 for the default.  `is_looped`: it is a
+    read end, and the tree has the write end too.
     """
 
     relay: int
@@ -50,6 +51,7 @@ class RelaySpec(msgspec.Struct):
     abstract: tuple[bytes, bytes] = (b"", b"")
     is_accepted: bool = False
     is_shared: bool = False
+    is_looped: bool = False
 
     @property
     def is_terminal(self) -> bool:

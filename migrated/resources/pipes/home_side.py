@@ -56,7 +56,7 @@ class HomePipes(HomeSide):
             if relay.outward:
                 relay.attach_sink(PacketSink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
             if relay.inward:
-                relay.source = relay.pipe_source(post, home.relays.call_home)
+                relay.source = relay.pipe_source(post)
                 relay.source.join(home.relays.inputs)
         yield
 

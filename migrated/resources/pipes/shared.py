@@ -2,9 +2,7 @@
 
 Such a pipe stays at home and is split (`is_parted`): on the host each end is a separate pipe with its own relay.
 
-The body might poll such a pipe without ever blocking.  So it is brought home when data has lain unread for three
-seconds, or for a minute if the data predates the move or a reader left it.  A process is refused if the pipe is in
-packet mode or has a non-blocking read end, except for a jobserver.
+A process is refused if the pipe is in packet mode or has a non-blocking read end, except for a jobserver.
 """
 
 import contextlib

@@ -80,6 +80,7 @@ class GuardedPipe:
         self._idle = asyncio.Event()
         self._idle.set()
         relay.is_filled = self._has_unread_input
+        relay.spec.is_looped = False  # each look at it goes to home anyway
         if relay.sink is not None and relay.sink.fd >= 0:
             os.fchmod(relay.sink.fd, stat.S_IMODE(os.fstat(relay.sink.fd).st_mode) | GUARDED)
 

@@ -150,6 +150,20 @@ def shared(look):
     _finish(child, _hear())
 
 
+def looped():
+    """The child has both ends of a pipe of its parent, and expects to find what it has just written."""
+    ends = os.pipe()
+
+    def work():
+        before = select.select(ends[:1], [], [], 0)[0]
+        os.write(ends[1], b"data")
+        return f"{len(before)} then {len(select.select(ends[:1], [], [], 0)[0])},"
+
+    child = _start(work)
+    os.write(ask, b"a")
+    _finish(child, _hear())
+
+
 def polled(how):
     """The child has a semaphore, which does not guard the pipe.  After its poll, the parent takes the first record."""
     lock = multiprocessing.Lock()
