@@ -91,6 +91,11 @@ class BusyFiles:
         self._exiting = -1
         self.close()
 
+    def close_descriptors(self) -> None:
+        """Go on watching without keeping a file system busy.  The marks then stay until this process ends."""
+        for key in self._names:
+            _exec_watch(asyncio.get_running_loop()).close_descriptor(key)
+
     def close(self) -> None:
         """Stop watching, and let the execs go on."""
         if self._names and self._exiting < 0:
@@ -106,7 +111,7 @@ class _ExecWatch:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._group = FanotifyGroup()
         self._marked: dict[Key, tuple[int, set[BusyFiles]]] = {}
-        """An O_PATH descriptor of each file, and the trees that have it."""
+        """An O_PATH descriptor of each file or -1, and the trees that have it."""
         self._delays: set[asyncio.Task[None]] = set()
         loop.add_reader(self._group.fd, self._read)
 
@@ -123,8 +128,14 @@ class _ExecWatch:
         fd, trees = self._marked[key]
         trees.remove(tree)
         if not trees:
-            del self._marked[key]
             self._group.unmark(fd)
+            self.close_descriptor(key)
+            del self._marked[key]
+
+    def close_descriptor(self, key: Key) -> None:
+        fd, trees = self._marked[key]
+        self._marked[key] = -1, trees
+        if fd >= 0:
             os.close(fd)
 
     def _read(self) -> None:

@@ -157,14 +157,14 @@ class HomeFiles(HomeSide):
         if ended is not None:
             apply_final_offsets(self.home.tree, self._files, ended.offsets)
             self._files.close()  # or the parent could not execute a file that it has written
-            if self._has_kept_files and not ended.orphans and self.home.session is not None:
-                self.home.session.release_files()
+            if not ended.orphans and self.home.session is not None:
+                self._release(self.home.session)
         yield
 
-    @property
-    def _has_kept_files(self) -> bool:
-        """Whether the jail keeps files open beyond the body's end, to report their offsets."""
-        return bool(self._files.tracked)
+    def _release(self, session: Session) -> None:
+        """The parent is about to learn of the end, and may then unmount a file system that the job has used."""
+        session.release_files()
+        self._busy.close_descriptors()
 
     def _with_paths_for_target(self, move: Move) -> Images:
         if move.source is None:

@@ -26,7 +26,7 @@ from migrated.resources.files.memfd import PREFIX
 from migrated.resources.files.messages import FilePlan
 from migrated.resources.files.offset_users import holders_in_session, is_contested
 from migrated.resources.files.shared_files import is_appended, is_like_a_log
-from migrated.resources.interface.home import Home
+from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placed_home import JobStart, PlacerSide, refusal_of
 from migrated.resources.interface.return_side import Return, ReturnSide
@@ -118,9 +118,10 @@ class PlacerFiles(PlacerSide, HomeFiles):
         self._files.close()
         return {}
 
-    @property
-    def _has_kept_files(self) -> bool:
-        return bool(self.placement.order.inherited)
+    def _release(self, session: Session) -> None:
+        """The server goes on.  The jail keeps inherited files beyond the body's end, to report their offsets."""
+        if self.placement.order.inherited:
+            session.release_files()
 
     def _descriptions(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         """The lowest descriptor of each open regular file."""
