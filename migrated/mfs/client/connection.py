@@ -46,8 +46,8 @@ from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.protocol.prefetched_replies import PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
-from migrated.mfs.protocol.second_mounts import STAND_IN
 from migrated.mfs.protocol.sequence import Counts
+from migrated.mfs.protocol.stand_ins import STAND_IN, action_on
 from migrated.mfs.protocol.write_behind import LATE_BYTES, LATE_S, WriteBehind
 
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
@@ -209,7 +209,7 @@ class ProxyConnection:
     def _serve(self, request: memoryview, opcode: int, unique: int, node_id: int, now: float) -> bool:
         count, write_behind, mode = len(request), self._write_behind, self._mode
         if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
-            self._hold(self._held, unique, HEADER.unpack(request).pid)
+            self._hold(self._held, unique, node_id, HEADER.unpack(request).pid)
             return True
         if opcode in _ENDS_COPY and self._copies is not None:
             self._copies.forget(node_id)
@@ -299,9 +299,9 @@ class ProxyConnection:
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
             self._roots.mark(request, thread, _CALLER.unpack_from(request)[0] if self._mode.numbers_jobs else 0)
 
-    def _hold(self, held: HeldRequests, unique: int, thread: int) -> None:
+    def _hold(self, held: HeldRequests, unique: int, stand_in: int, thread: int) -> None:
         if thread:
-            held.hold(unique, thread, b"use a second mount of a directory or file that is in use on its host")
+            held.hold(unique, thread, action_on(stand_in))
         else:  # it is outside the jail, and may be the shim's loop itself
             self._write(error_reply(unique, errno.EREMOTE))
 

@@ -22,4 +22,4 @@ class JailParts:
     roots: JobRoots | None = None
     """Marks the changes that the root of a job asks for."""
     held: HeldRequests | None = None
-    """Takes the requests that need a recall (as in second_mounts and fifo_opens). A compiler jail needs it."""
+    """Takes the requests that need a recall (as in stand_ins and fifo_opens). A compiler jail needs it."""

@@ -358,7 +358,7 @@ class ServedConnection:
         self.session.can_recall = bool(offered_extensions(body) & HOLDS_PROGRAMS)
         if self.session.locks is not None:
             self.session.locks.can_recall = self.session.can_recall
-        self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
+        self.session.nodes.has_stand_ins = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None
         if options.is_standing:

@@ -4,7 +4,7 @@ It keeps the kernel's lookup counts and one O_PATH descriptor per node in use. A
 recently are *closed*. A closed node is reopened by its parent and name, and fails with ESTALE if that leads to a
 different inode. A node whose name no longer leads to it keeps its descriptor.
 
-Opening a directory's node mounts it, if it is an automount point. So no node stands for the empty directory beneath.
+No node stands for the empty directory beneath an automount point. A job gets a stand-in for it, and /mfs mounts it.
 
 The working directory must be /proc/self/fd, so that "17" is the path of descriptor 17.
 """
@@ -13,16 +13,17 @@ import contextlib
 import errno
 import os
 import resource
+import stat
 from collections import deque
 from collections.abc import Callable, Collection
 from itertools import chain
 from typing import Final
 
 from migrated.linux.cached_stat import mount_id_at
-from migrated.linux.fs_syscalls import file_system_type
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.inode import Inode, Key
-from migrated.mfs.protocol.second_mounts import SecondMount
+from migrated.mfs.protocol.stand_ins import StandIn
+from migrated.mfs.server.automounts import is_autofs, is_unmounted_point
 from migrated.mfs.server.open_fd_access import Grants
 
 MAX_NODES: Final = 2_000_000
@@ -36,7 +37,6 @@ _DOTS: Final = (b".", b"..")
 _FOR_EVER: Final = 1 << 62
 _DIRECTORY: Final = 0o040000
 _REGULAR: Final = 0o100000
-_AUTOFS_MAGIC: Final = 0x0187
 _PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -65,8 +65,10 @@ class NodeTable:
         self._next = self.root.id + 1
         self._making_room = False
         self.grants = Grants()
-        self.keeps_mounts_apart = False
-        """Whether a lookup raises SecondMount, which needs a host that can recall the job."""
+        self.has_stand_ins = False
+        """Whether a lookup raises StandIn, which needs a host that can recall the job."""
+        self.automount_maps: set[int] = set()
+        """The ids of the directories of autofs. Only a job's own lookup may try a name in one."""
         self.on_forget: Callable[[int], None] = lambda node_id: None
         self.contested: deque[tuple[int, bytes]] = deque(maxlen=_CONTESTED_MAX)
         """Directory and name of the latest files that were replaced at home between their lookup and their use."""
@@ -131,13 +133,13 @@ class NodeTable:
         slot = (parent.id, name)
         node = self._node_for(key, parent, name)
         if node is None or node.kind != kind:
-            if kind == _DIRECTORY and not may_mount and _may_be_automount_point(status, parent):
+            if kind == _DIRECTORY and not may_mount and (key[0] != parent.key[0] or parent.id in self.automount_maps):
                 raise OSError(errno.EAGAIN, "it may be an automount point")
             if kind == _DIRECTORY or slot in self._closed_names:
                 return self.hold(parent, name)
             return self._add_closed(key, kind, parent, name), status
         if mount_id := self.second_mount(node, parent, name):
-            raise SecondMount(node.id, mount_id, status)
+            raise StandIn(mount_id, node.id, status)
         node.refs += 1
         if node is self.root or name in _DOTS:
             return node, status
@@ -156,17 +158,24 @@ class NodeTable:
             fd = self._open_path(name, parent.fd, _REGULAR)
         try:
             status = os.stat(fd)
+            is_directory = stat.S_ISDIR(status.st_mode)
+            if is_directory and self.has_stand_ins and is_unmounted_point(fd, status):
+                raise StandIn(os.minor(status.st_dev), status.st_ino, status, is_automount=True)
+            is_map = is_directory and is_autofs(fd)
             node = self._by_key.get((status.st_dev, status.st_ino))
             if node is not None and (mount_id := self.second_mount(node, parent, name)):
-                raise SecondMount(node.id, mount_id, status)
+                raise StandIn(mount_id, node.id, status)
         except OSError:
             os.close(fd)
             raise
-        return self._adopt(fd, parent, name)
+        node, status = self._adopt(fd, parent, name)
+        if is_map:
+            self.automount_maps.add(node.id)
+        return node, status
 
     def second_mount(self, node: Inode, parent: Inode, name: bytes) -> int:
         """The id of the mount through which `name` in the open `parent` leads to `node`; 0 if it is the node's own."""
-        if not self.keeps_mounts_apart or name in _DOTS:
+        if not self.has_stand_ins or name in _DOTS:
             return 0
         if (node.fd < 0 or node.kind != _DIRECTORY) and node.parent is parent and node.name == name:
             return 0
@@ -436,7 +445,8 @@ class NodeTable:
         self._closed_names[parent.id, name] = node
 
     def _open_path(self, name: bytes, dir_fd: int, kind: int) -> int:
-        flags = _PATH_FLAGS | (os.O_DIRECTORY if kind == _DIRECTORY else 0)  # O_PATH alone triggers no automount
+        mounts = kind == _DIRECTORY and not self.has_stand_ins
+        flags = _PATH_FLAGS | (os.O_DIRECTORY if mounts else 0)  # O_PATH alone triggers no automount
         try:
             return os.open(name, flags, dir_fd=dir_fd)
         except OSError as error:
@@ -519,8 +529,3 @@ class NodeTable:
                 return
             self._closed_names.pop((parent.id, node.name), None)
             node, count = parent, 1
-
-
-def _may_be_automount_point(status: os.stat_result, parent: Inode) -> bool:
-    """The point of a direct map is a mount of autofs, and that of an indirect map is a directory in such a mount."""
-    return status.st_dev != parent.key[0] or file_system_type(parent.fd) == _AUTOFS_MAGIC

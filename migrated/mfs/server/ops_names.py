@@ -13,7 +13,7 @@ from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKNOD_IN, RENAME2_IN, RENAME_IN, Header
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at, pack_entry
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
-from migrated.mfs.protocol.second_mounts import SecondMount
+from migrated.mfs.protocol.stand_ins import StandIn
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_target
 from migrated.mfs.server.directory_notices import DIRECTORY
 from migrated.mfs.server.session import FuseOperation, ServerSession, checked_name
@@ -46,8 +46,8 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
     is_contested = (parent.id, name) in nodes.contested  # after ESTALE the kernel retries only once
     try:
         node, status = nodes.hold(parent, name) if is_contested else nodes.lookup(parent, name)
-    except SecondMount as second:  # not cached, so that any use of it makes a request
-        return pack_entry(second.stand_in, *(0,) * 5, *session.attributes(second.status))
+    except StandIn as stand_in:  # not cached, so that any use of it makes a request
+        return pack_entry(stand_in.node_id, *(0,) * 5, *session.attributes(stand_in.status))
     except FileNotFoundError:
         for file in session.common.values() if name.endswith(DELETED.encode()) else ():
             if file.is_called(name):

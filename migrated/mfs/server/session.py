@@ -311,7 +311,8 @@ class ServerSession:
 
     def may_lease(self, directory: Inode) -> bool:
         """Whether names in the directory may get attribute leases. Home cannot check each access to a leased name."""
-        return self.attr_leases.are_enabled and not self.guards_names(directory)
+        is_map = directory.id in self.nodes.automount_maps
+        return self.attr_leases.are_enabled and not is_map and not self.guards_names(directory)
 
     def watch_file(self, node: Inode, status: os.stat_result) -> None:
         """Have a regular file's changes reported, whichever of its names they are made through."""
@@ -355,7 +356,7 @@ class ServerSession:
         it is unsafe: a new file's invalidation could arrive after the reply about a later file, and jobs create a
         second file to signal that the first is ready.
         """
-        if self.watch is None:
+        if self.watch is None or directory.id in self.nodes.automount_maps:
             return False
         if self.has_no_opens:  # a compiler waits for no file, and each job's start waits for the invalidations
             return file_system_of(directory.fd).is_watched

@@ -1,4 +1,4 @@
-"""A job that is away neither hides a removal from watchers at home, nor misses a store to a mapping there."""
+"""What a job that is away and the processes at home notice of each other: removals, stores, appends and mounts."""
 
 # ruff: noqa: F811 - the fixtures are imported
 
@@ -26,14 +26,15 @@ for line in sys.stdin:
     print(eval(line), flush=True)
 """
 AWAY = ["placed", "moved"]
+IS_AWAY = "'Seccomp:\\t0' not in open('/proc/self/status').read()"
 
 
 @contextlib.contextmanager
-def python(home: Node, directory: str, how: str = "at home") -> Iterator[NodeProcess]:
+def python(home: Node, directory: str, how: str = "at home", user: str = USER) -> Iterator[NodeProcess]:
     """A process that evaluates each line of its input."""
     unlocked = ["nomig", "mosrun", "-l"]
     launcher = {"at home": ["nomig"], "placed": ["mosrun", "-2"], "moved": unlocked, "unlocked": unlocked}[how]
-    with home.popen([*launcher, PYTHON, "-c", EVALUATES], user=USER, stdin=PIPE, stdout=PIPE) as process:
+    with home.popen([*launcher, PYTHON, "-c", EVALUATES], user=user, stdin=PIPE, stdout=PIPE) as process:
         ask(process, f"os.chdir({directory!r})")
         assert (process.pid in jobs(home)) == (how == "placed")
         if how == "moved":
@@ -147,3 +148,34 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
             home.path_of(f"{top}/log").chmod(0o600)
         assert move.wait() == 0
         assert ask(job, "os.write(fd, b'line'), oct(os.fstat(fd).st_mode)") == "(4, '0o100600')"
+
+
+@pytest.fixture
+def point(home: Node) -> Iterator[str]:
+    yield (directory := new_directory(home, "/tmp"))
+    home.run(["umount", "--lazy", "--recursive", directory], check=False)
+
+
+@pytest.mark.parametrize(
+    ("how", "use", "mounts"),
+    [*((how, "os.stat('tracing')", False) for how in AWAY), ("moved", "os.listdir('tracing')", True)],
+)
+def test_an_automount_point_is_mounted_only_if_the_job_enters_it(
+    home: Node, point: str, how: str, use: str, mounts: bool
+) -> None:
+    """debugfs has such a point on every kernel.  A file server hides only the debugfs that it finds at its start."""
+    with python(home, "/tmp", how, "root") as job:
+        home.run(["mount", "-t", "debugfs", "none", point])
+        ask(job, f"os.chdir({point!r})")
+        assert ask(job, f"'tracing' in os.listdir(), {IS_AWAY}") == "(True, True)"
+        ask(job, use)
+        assert (f"{point}/tracing" in home.run(["sh", "-c", "cat /proc/[0-9]*/mounts"], check=False).stdout) == mounts
+        assert ask(job, IS_AWAY) == "False"
+
+
+@pytest.mark.parametrize("output", ["/dev/null", "log"])
+def test_a_file_system_can_be_unmounted_as_soon_as_a_moved_job_has_ended(home: Node, point: str, output: str) -> None:
+    job = "migrate $$ 2; mkdir a; echo text > a/file; cat a/file; grep Seccomp: /proc/self/status"
+    run = f"runuser -u {USER} -- nomig mosrun -l sh -ec '{job}' 2> {output}"
+    script = f"mount -t tmpfs none {point}; cd {point}; {run}; cd /; umount {point}"
+    assert home.run(["sh", "-ec", script]).stdout.split() == ["text", "Seccomp:", "2"]

@@ -66,7 +66,16 @@ class IdleFiles:
         nodes = self._session.nodes
         if nodes.known(node.id) is None or node.parent is None or node.parent.fd < 0:
             return False
+        if node.parent.id in nodes.automount_maps and not _is_listed(node.parent, node.name):
+            return False
         return nodes.status_at(node.parent.id, node.name, node) is not None
+
+
+def _is_listed(directory: Inode, name: bytes) -> bool:
+    try:
+        return name in os.listdir(b"%d" % directory.fd)
+    except OSError:  # its automounter has ended
+        return False
 
 
 def _may_stay(file: ServedFile, root_mount: int) -> bool:
