@@ -206,6 +206,10 @@ class Why(Catalog):
         "it reads {path}, which a process that stays has mapped writable",
         "It can move once that process has unmapped the file.",
     )
+    CLOSE_IS_WATCHED = (
+        "it writes {path} through a mapping or with O_DIRECT, and a watcher would take a move for its close",
+        "It can move once it has closed and unmapped that file.",
+    )
     MAPPED_BELOW_MFS = "it has a file of another node mapped shared", _UNMAP
     MAPPING_UNWATCHED = "it has {path} mapped shared, which cannot be watched ({error})", _UNMAP
     NO_FANOTIFY = "it has a file mapped shared, and this kernel has no fanotify permission events", _UNMAP
