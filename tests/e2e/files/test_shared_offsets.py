@@ -80,6 +80,30 @@ def test_a_job_comes_home_before_it_uses_an_offset_that_its_parent_may_use(home:
         assert parent(f"os.write({fd}, b'd'), open('file').read()") == "(1, 'abcd')"
 
 
+RUNS = "import os, signal, subprocess as s; job = ['sh', 'job']; "
+
+
+@pytest.mark.parametrize(
+    ("parent", "stays_away"),
+    [
+        (["bash", "-c", "trap : EXIT; timeout 60 sh job; :"], True),
+        ([PYTHON, "-c", RUNS + "s.Popen('cat', stdin=s.PIPE); s.run(job)"], True),
+        ([PYTHON, "-c", RUNS + "signal.signal(signal.SIGUSR1, print); s.run(job)"], False),
+        ([PYTHON, "-c", RUNS + "both = s.Popen('cat', stdin=s.PIPE), s.Popen(job); os.wait()"], False),
+    ],
+    ids=["shell", "Python", "signal handler", "other child"],
+)
+def test_an_offset_moves_only_if_no_ancestor_can_go_on_before_the_job_ends(
+    home: Node, parent: list[str], stays_away: bool
+) -> None:
+    top = new_directory(home, "/tmp")
+    home.path_of(f"{top}/job").write_text("migrate $$ 2; read word; echo $word; grep Seccomp: /proc/self/status")
+    home.path_of(f"{top}/input").write_text("first\n")
+    command = ["nomig", "mosrun", "-l", "sh", "-c", 'exec "$@" < input', "sh", *parent]
+    said = home.run(command, user=USER, directory=top).stdout.split()
+    assert said == ["first", "Seccomp:", "2" if stays_away else "0"]
+
+
 def test_a_reopened_file_keeps_its_own_offset_in_a_return(home: Node) -> None:
     with family(home, "moved", opening(20, "os.O_RDWR")) as (parent, child, is_away):
         parent("os.write(20, b'abc')")
