@@ -2,6 +2,7 @@
 
 import pytest
 
+from migrated.linux.fs_syscalls import CLOSE_WRITE, MODIFY
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start, tmp_on_disk
 from tests.support.close_watch import CloseWatch
@@ -58,6 +59,23 @@ def test_a_file_is_closed_once_and_an_unnamed_one_can_be_linked(home: Node, rout
         assert job.wait(60) == 0
         names = [f"#{path.stat().st_ino}" if "unnamed" in name else name for name, path in files.items()]
         assert sorted(watch.closed(len(names))) == sorted(names)
+
+
+@pytest.mark.parametrize(
+    "use",
+    ["libc.mmap(0, 9, 3, 1, fd, ctypes.c_long()), os.close(fd)", "fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)"],
+    ids=["only mapped", "direct"],
+)
+def test_a_job_stays_while_a_watcher_would_take_its_move_for_a_close(home: Node, use: str) -> None:
+    folder = home.run(["mktemp", "-d"], user="om").stdout.strip()
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, f"import fcntl; os.ftruncate(fd := os.open('{folder}/file', os.O_CREAT | os.O_RDWR), 9); {use}")
+        with start(home, PYTHON, "/tmp/evaluator.py", user="om") as watcher:
+            ask(watcher, f"libc.inotify_add_watch(fd := libc.inotify_init(), b'{folder}', {CLOSE_WRITE})")
+            refused = home.run(["migrate", str(job.pid), "2"], check=False)
+            assert "a watcher would take a move for its close" in refused.stderr
+            ask(watcher, f"libc.inotify_add_watch(fd, b'{folder}', {MODIFY})")
+            migrate(home, job, 2)
 
 
 def test_a_file_that_is_no_longer_appended_to_is_written_at_its_offset(home: Node) -> None:

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import stat
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
@@ -11,12 +11,11 @@ from migrated.linux.disks.file_systems import file_system_named
 from migrated.linux.procfs import read_mounts, read_proc
 from migrated.mfs.protocol.inode import Key
 from migrated.probe.file_users import all_pids, descends_from
-from migrated.probe.inotify_marks import inotify_descriptors, read_marks
+from migrated.probe.inotify_marks import Mark, inotify_descriptors, read_marks
 from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessVanished, parent_of
 
 _FILE_SERVER: Final = b"om-files"
-"""It keeps a descriptor or a watch of every name that its host has asked for."""
 _MINOR_BITS: Final = 20
 
 
@@ -37,7 +36,7 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
     uses, waiting, inodes = OtherUses(set(), set()), with_ancestors(job), {inode for _, inode in changed}
     for pid in set(all_pids()) - {server, os.getpid()}:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError, ProcessVanished):
-            is_server = read_proc(pid, "comm").strip() == _FILE_SERVER
+            is_server = is_file_server(pid)
             is_own = pid in waiting or descends_from(pid, job)
             for key, is_directory, access in _references(_descriptors(pid), changed):
                 if is_server and (is_directory or not access):
@@ -48,8 +47,14 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
                     uses.seen.add(key)
             uses.held.update(key for key, _, _ in _references(_mappings(pid, inodes), changed))
             if not is_server:
-                uses.seen.update(_watched(pid, changed, inodes))
+                marks = (mark for fd in inotify_descriptors(pid) for mark in read_marks(pid, fd))
+                uses.seen.update(watched_files(pid, marks, changed))
     return uses
+
+
+def is_file_server(pid: int) -> bool:
+    """One keeps a descriptor or a watch of every name that its host has asked for.  Raises OSError."""
+    return read_proc(pid, "comm").strip() == _FILE_SERVER
 
 
 def _descriptors(pid: int) -> list[str]:
@@ -70,12 +75,16 @@ def _references(links: list[str], changed: Collection[Key]) -> Iterator[tuple[Ke
                 yield key, stat.S_ISDIR(status.st_mode), os.lstat(link).st_mode & (stat.S_IRUSR | stat.S_IWUSR)
 
 
-def _watched(pid: int, changed: Collection[Key], inodes: Collection[int]) -> Iterator[Key]:
-    """A watch does not show its subvolume, so it counts for the file with its inode number in each."""
-    for mark in (mark for fd in inotify_descriptors(pid) for mark in read_marks(pid, fd) if mark.inode in inodes):
+def watched_files(pid: int, marks: Iterable[Mark], files: Collection[Key]) -> Iterator[Key]:
+    """Those of the `files` that these watches of a process are on.  Raises OSError.
+
+    A watch does not show its subvolume, so it counts for the file with its inode number in each.
+    """
+    inodes = {inode for _, inode in files}
+    for mark in (mark for mark in marks if mark.inode in inodes):
         device = os.makedev(*divmod(mark.device, 1 << _MINOR_BITS))
         divided = {mount.device: file_system_named(mount.kind).has_subvolumes for mount in read_mounts(pid)}
-        for key in changed:
+        for key in files:
             if key[1] == mark.inode and (key[0] == device or (divided.get(device) and divided.get(key[0], True))):
                 yield key
 
