@@ -12,6 +12,7 @@ from migrated.linux.syscalls import raw_statx
 from migrated.mfs.protocol.empty_xattrs import ACL_PREFIX, SELINUX, lacks
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode, SetattrValid
 from migrated.mfs.protocol.fuse_structs import (
+    ATTR_HEAD,
     GETATTR_IN,
     GETXATTR_IN,
     GETXATTR_OUT,
@@ -50,6 +51,9 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         session.track(node)
         if node.kind == stat.S_IFDIR:
             session.directory_prefetch_budget = PREFETCH_BUDGET
+        elif node.unsure_replies and session.watch is not None and not session.has_no_opens:  # see caching/refresh
+            session.watch.dropped(node.id)
+            return ATTR_HEAD.pack(0, 0) + answer[ATTR_HEAD.size :]
     return answer
 
 

@@ -343,7 +343,7 @@ def read_into(session: ServerSession, body: memoryview, room: memoryview) -> int
     if args.size > len(room):
         raise WireError("a read larger than agreed")
     file = session.file(args.fh)
-    file.node.emptied_at = ()
+    file.node.emptied_at, file.node.is_resized = (), False
     return os.preadv(file.fd, [room[: args.size]], args.offset)
 
 
@@ -382,7 +382,7 @@ def write_answered(session: ServerSession, header: Header, body: memoryview) -> 
         file.late_error = error.errno or errno.EIO
     except OverflowError:
         file.late_error = errno.EFBIG
-    note_write(file.node, args.size)
+    note_write(file.node, args.offset, args.size)
     if file.late_error:
         session.write_failed(job_of(session, header, body), file.late_error)
     return True
@@ -419,7 +419,7 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
         written = file.write(data, args.offset, how)
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
-    note_write(file.node, written)
+    note_write(file.node, args.offset, written)
     _grant_credit(session, args.fh, file, args.flags)
     return WRITE_OUT.pack(written)
 

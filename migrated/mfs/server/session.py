@@ -30,6 +30,7 @@ from migrated.mfs.server.caching.dir_lease_grant import BODY_LEASE_S, DirLeaseGr
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
+from migrated.mfs.server.caching.refresh import note_size
 from migrated.mfs.server.caching.write_credits import Credits
 from migrated.mfs.server.directory_notices import DirectoryNotices
 from migrated.mfs.server.home_mounts import HomeMounts
@@ -282,6 +283,8 @@ class ServerSession:
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
         if self.promised and (promised := self.promised.get((device, ino))):
             size, mtime_ns = max(size, promised[0]), max(mtime_ns, promised[1])
+        if stat.S_ISREG(mode) and (node := self.nodes.with_key((device, ino))) is not None:
+            note_size(node, size)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
         rdev, atime_s = st.st_rdev, int(atime_s)
         if self.tags_devices:

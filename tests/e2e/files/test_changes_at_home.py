@@ -27,6 +27,29 @@ for line in sys.stdin:
 """
 AWAY = ["placed", "moved"]
 IS_AWAY = "'Seccomp:\\t0' not in open('/proc/self/status').read()"
+APPENDS = """
+import os, subprocess, sys, time
+fd = os.open("file", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
+    job.stdout.readline()
+    for _ in range(2000):
+        os.write(fd, b"x"), job.stdin.write(b"!"), time.sleep(0.0001)
+    print(job.communicate()[0].decode(), end="")
+"""
+FOLLOWS = f"""
+import ctypes, mmap, os
+(code := mmap.mmap(-1, 8, mmap.MAP_PRIVATE, 7)).write(bytes.fromhex("b8080000000f05c3"))  # lseek(2) as Go makes it
+seek = ctypes.CFUNCTYPE(ctypes.c_int)(ctypes.addressof(ctypes.c_char.from_buffer(code)))
+fd, size, old_ends, short_reads = os.open("file", 0), 0, [], []
+print("ready", flush=True)
+while announced := os.read(0, 4096):
+    size += len(announced)
+    if size % 2 and seek(fd, 0, os.SEEK_END) < size:
+        old_ends.append(size)
+    if os.pread(fd, 1, size - 1) != b"x":
+        short_reads.append(size)
+print(old_ends, short_reads, {IS_AWAY})
+"""
 
 
 @contextlib.contextmanager
@@ -148,6 +171,13 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
             home.path_of(f"{top}/log").chmod(0o600)
         assert move.wait() == 0
         assert ask(job, "os.write(fd, b'line'), oct(os.fstat(fd).st_mode)") == "(4, '0o100600')"
+
+
+@pytest.mark.parametrize("how", AWAY)
+def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: Node, how: str) -> None:
+    launcher = ["mosrun", "-2"] if how == "placed" else ["sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
+    command = ["nomig", "mosrun", "-l", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", FOLLOWS]
+    assert home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout == "[] [] True\n"
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import stat
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
+from itertools import filterfalse
 from typing import Final
 
 from migrated.linux import fs_syscalls
@@ -28,7 +29,7 @@ from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.file_watches import FileWatches
 from migrated.mfs.server.caching.mount_changes import MountChanges
-from migrated.mfs.server.caching.refresh import refresh
+from migrated.mfs.server.caching.refresh import drops_pages_anyway, refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 from migrated.mfs.server.standing.mapped_files import SearchingOrder
@@ -68,7 +69,7 @@ class Invalidator:
         self._prefetched: dict[tuple[int, bytes], int] = {}
         self._prefetched_until = 0.0
         self._rotated_at = time.monotonic()
-        self._written: set[int] = set()
+        self._uncached: set[int] = set()  # the files whose size and times the kernel must ask for before their use
         self._changed: set[Inode] = set()
         self._open: dict[Slot, Inode] = {}  # their names may have left the kernel's cache
         self._displaced: set[int] = set()  # the nodes of which a process at home has removed or replaced a name
@@ -112,7 +113,8 @@ class Invalidator:
         if self._standing is not None:
             self.poll_leases()
         if self.data_files is not None and order.takes_announcement():
-            self._refresh(self.data_files.check(), stale_pages)
+            stored_to = self.data_files.check()
+            self._refresh(filterfalse(self._needs_no_refresh, stored_to), stale_pages)
         self._invalidations += order.answer(question)
 
     def wait_s(self, now: float) -> float | None:
@@ -138,7 +140,7 @@ class Invalidator:
 
     def record(self, node: Inode) -> None:
         """Record that `node` has just been sent to the kernel, and watch its directory."""
-        self._written.discard(node.id)
+        self._uncached.discard(node.id)
         parent = node.parent
         if parent is None:
             return
@@ -174,7 +176,7 @@ class Invalidator:
 
         `told` maps each (directory id, name) to its node id.
         """
-        self._written.difference_update(told.values())
+        self._uncached.difference_update(told.values())
         self._sent.update(told)
         self._known.update(told.values())
 
@@ -204,14 +206,15 @@ class Invalidator:
         After a write the host's kernel discards its cached size and times by itself. So changes to the file's contents
         need no invalidation until its attributes are sent again.
         """
-        self._written.add(node_id)
+        self._uncached.add(node_id)
         self._mark_changed(node_id)
-        self._dropped(node_id)
+        self.dropped(node_id)
 
     def opened(self, node: Inode, status: os.stat_result, *, keeps_pages: bool) -> None:
         """Record an open of a regular file, before its reply."""
         self._open[slot_of(node)] = node
         if node.handles == 1:
+            node.is_resized = False  # it may get pages without a READ
             version = version_of(status)
             has_no_old_size = node.told[: len(version)] in ((), version)  # the kernel may have ignored what it was told
             node.emptied_at = version if has_no_old_size and not (keeps_pages or node.is_uncached) else ()
@@ -233,7 +236,7 @@ class Invalidator:
         Otherwise their events would become an invalidation right after that reply. The kernel may then ignore the
         reply, and read from pages that are out of date.
         """
-        self._written.add(node_id)
+        self._uncached.add(node_id)
         self.poll()
 
     def poll(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
@@ -288,11 +291,11 @@ class Invalidator:
                     stale.add(node_id)
                     if node_id in self._known:
                         self._displaced.add(node_id)
-            elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
+            elif node_id is not None and (mask & ATTRIB or node_id not in self._uncached):
                 stale.add(node_id)
         self._invalidations += b"".join(map(invalidate_attributes, stale))
         for node_id in stale:
-            self._dropped(node_id)
+            self.dropped(node_id)
         if lost:
             self.removed.lost(lost)
         if self._standing is not None:
@@ -322,7 +325,7 @@ class Invalidator:
             leases.distrust_pages(file.id)
         if mask & MODIFY:
             self._mark_changed(file.id)
-        if not is_own and (mask & ATTRIB or (mask & MODIFY and file.id not in self._written)):
+        if not is_own and (mask & ATTRIB or (mask & MODIFY and file.id not in self._uncached)):
             stale.add(file.id)
 
     def _handle_other_event(self, number: int, stale: set[int]) -> None:
@@ -409,12 +412,17 @@ class Invalidator:
         for node in nodes:
             if messages := refresh(node, drop_pages):
                 self._add_invalidations(messages)
-                self._dropped(node.id)
+                self.dropped(node.id)
         if self._standing is not None:
             self._add_invalidations(self._standing.take())
 
-    def _dropped(self, node_id: int) -> None:
+    def _needs_no_refresh(self, node: Inode) -> bool:
+        return node.id in self._uncached and drops_pages_anyway(node)
+
+    def dropped(self, node_id: int) -> None:
+        """Record that the kernel must ask for this file's size. While it is open, writes then need no invalidation."""
         if (node := self._open_node(node_id)) is not None:
+            self._uncached.add(node_id)
             self._attr_leases.dropped(node)
 
     def _open_node(self, node_id: int) -> Inode | None:
@@ -466,7 +474,7 @@ class Invalidator:
         if now - self._rotated_at > self._cache_s:
             self._sent_before, self._sent = self._sent, {}
             # The event of the guest's own write must not become an invalidation of an open file (see refresh).
-            self._written = set(filter(self._open_node, self._written))
+            self._uncached = set(filter(self._open_node, self._uncached))
             self._open = {slot_of(node): node for node in self._open.values() if node.handles}
             self._changed = self._take_changed()
             self._rotated_at = now

@@ -7,16 +7,23 @@ goes on with the old size: lseek(2) finds the wrong end, and read(2) stops early
 So `Inode.emptied_at` has the version of the file at which the kernel dropped its pages and attributes, until it gets
 pages again. By then it knows the size, since it asks for the attributes before it reads. An open that drops the pages
 counts too: an invalidation may have crossed the GETATTR before that open, and the next GETATTR must then get through.
+
+While others append to a file, each reply would be followed by an invalidation. So the kernel may not cache the reply
+that has a new size, nor the next one, in case an earlier invalidation has crossed the first. Until it gets attributes
+that it may cache, it needs no invalidation, and it drops the pages by itself when it takes the new size.
 """
 
 import contextlib
 import os
 from collections.abc import Callable
+from typing import Final
 
 from migrated.mfs.protocol.fuse_init import PAGE_BYTES
 from migrated.mfs.protocol.fuse_wire import extend_file, invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.server.caching.attr_leases import Facts, version_of
+
+_UNSURE_REPLIES: Final = 2
 
 
 def refresh(node: Inode, drop_pages: Callable[[int], bytes]) -> bytes:
@@ -32,14 +39,29 @@ def refresh(node: Inode, drop_pages: Callable[[int], bytes]) -> bytes:
     return messages
 
 
+def note_size(node: Inode, size_bytes: int) -> None:
+    """A reply has this size of a regular file."""
+    if node.size_bytes in (-1, size_bytes):
+        node.unsure_replies = max(0, node.unsure_replies - 1)
+    else:
+        node.unsure_replies, node.is_resized = _UNSURE_REPLIES, True
+    node.size_bytes = size_bytes
+
+
+def drops_pages_anyway(node: Inode) -> bool:
+    """Whether a new size costs the kernel all pages that it has of an open file. Blocks like stat(2)."""
+    return node.is_resized or ((status := _status(node)) is not None and node.size_bytes not in (-1, status.st_size))
+
+
 def note_creation(node: Inode, status: os.stat_result) -> None:
     """The reply to a CREATE has `status`. If the kernel has not known the file before, it has nothing to drop."""
     if node.refs == 1 and not status.st_size:
         node.emptied_at = version_of(status)
 
 
-def note_write(node: Inode, size_bytes: int) -> None:
+def note_write(node: Inode, offset: int, size_bytes: int) -> None:
     """The job has written to the file. Its kernel drops the attributes by itself, and keeps only whole pages."""
+    node.size_bytes, node.is_resized = max(node.size_bytes, offset + size_bytes), False
     if node.emptied_at:
         node.emptied_at = _version(_status(node)) if size_bytes < PAGE_BYTES or not node.may_use_pages else ()
 
