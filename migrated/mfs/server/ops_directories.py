@@ -17,6 +17,7 @@ from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELE
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
+from migrated.mfs.server.caching.dir_lease_grant import open_unnoticed
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_end
 from migrated.mfs.server.caching.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
@@ -105,6 +106,7 @@ def readdirplus(session: ServerSession, header: Header, body: memoryview) -> byt
     if args.offset == 0 and (made := walk.enters(parent, args.size, time.monotonic(), may_promise=may_promise)):
         listing, is_end = made.listing, made.is_end
         _seek(directory, made.position)
+        directory.entries = _next_entries(session, directory)  # this sets the access time
         if is_end:
             prefetch_end(session, parent.id, args.fh, made.position)
     else:
@@ -137,7 +139,7 @@ def prefetch_listing(session: ServerSession) -> None:
         rosters = session.dir_leases
         is_quiet = (lambda: False) if rosters is None else rosters.watch_for_changes(parent, time.monotonic())
         may_promise, status = session.may_lease(parent), os.stat(parent.fd)
-        directory = OpenDirectory(os.open(str(parent.fd), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC), parent)
+        directory = OpenDirectory(open_unnoticed(parent), parent)
         try:
             entries, is_end = _fitting(session, directory, walk.read_bytes, ENTRY_BYTES)
         finally:

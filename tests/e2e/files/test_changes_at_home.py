@@ -180,6 +180,15 @@ def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: No
     assert home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout == "[] [] True\n"
 
 
+def test_a_walk_sets_the_access_times_of_only_the_directories_that_it_lists(home: Node) -> None:
+    top = new_directory(home, "/tmp")
+    home.run(["sh", "-ec", "mkdir a b c d; touch -a -d @1000 *"], user=USER, directory=top)
+    with python(home, top, "moved") as job:
+        home.wait_for(lambda: home.run(["find", top, "-prune", "!", "-newerct", "-2 seconds"]).stdout, "an old ctime")
+        ask(job, "[os.listdir(name) for name in '.abc'], os.mkdir('later')")
+    assert [name for name in "abcd" if home.path_of(f"{top}/{name}").stat().st_atime > 1000] == [*"abc"]
+
+
 @pytest.fixture
 def point(home: Node) -> Iterator[str]:
     yield (directory := new_directory(home, "/tmp"))

@@ -241,13 +241,18 @@ def _is_worthwhile(tally: _Tally, directory: Inode, lookups: int, least: int) ->
     return tally.size <= _DIRECTORY_BYTES_MAX and lookups >= least + tally.size // _BYTES_PER_TRIP
 
 
-def _names_in(directory: Inode) -> list[bytes]:
-    """List the directory. Raises OSError, also if it is too large or has names that a listing omits."""
+def open_unnoticed(directory: Inode) -> int:
+    """Open it for a listing that no job has asked for, and which should leave no access time. Raises OSError."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
     try:
-        fd = os.open(str(directory.fd), flags | os.O_NOATIME)
+        return os.open(str(directory.fd), flags | os.O_NOATIME)
     except PermissionError:  # O_NOATIME is allowed only to the owner
-        fd = os.open(str(directory.fd), flags)
+        return os.open(str(directory.fd), flags)
+
+
+def _names_in(directory: Inode) -> list[bytes]:
+    """List the directory. Raises OSError, also if it is too large or has names that a listing omits."""
+    fd = open_unnoticed(directory)
     try:
         kind = 0
         with contextlib.suppress(OSError):  # a file system without such flags
