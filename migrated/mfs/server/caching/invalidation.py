@@ -13,7 +13,6 @@ import stat
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from itertools import filterfalse
 from typing import Final
 
 from migrated.linux import fs_syscalls
@@ -29,7 +28,7 @@ from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.file_watches import FileWatches
 from migrated.mfs.server.caching.mount_changes import MountChanges
-from migrated.mfs.server.caching.refresh import drops_pages_anyway, refresh
+from migrated.mfs.server.caching.refresh import refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 from migrated.mfs.server.standing.mapped_files import SearchingOrder
@@ -113,8 +112,7 @@ class Invalidator:
         if self._standing is not None:
             self.poll_leases()
         if self.data_files is not None and order.takes_announcement():
-            stored_to = self.data_files.check()
-            self._refresh(filterfalse(self._needs_no_refresh, stored_to), stale_pages)
+            self._refresh(self.data_files.check(), stale_pages, is_lock=False)
         self._invalidations += order.answer(question)
 
     def wait_s(self, now: float) -> float | None:
@@ -408,16 +406,13 @@ class Invalidator:
         changed, self._changed = self._changed, set()
         return {node for node in changed if node.handles}
 
-    def _refresh(self, nodes: Iterable[Inode], drop_pages: Callable[[int], bytes]) -> None:
+    def _refresh(self, nodes: Iterable[Inode], drop_pages: Callable[[int], bytes], *, is_lock: bool = True) -> None:
         for node in nodes:
-            if messages := refresh(node, drop_pages):
+            if messages := refresh(node, drop_pages, will_ask=not is_lock and node.id in self._uncached):
                 self._add_invalidations(messages)
                 self.dropped(node.id)
         if self._standing is not None:
             self._add_invalidations(self._standing.take())
-
-    def _needs_no_refresh(self, node: Inode) -> bool:
-        return node.id in self._uncached and drops_pages_anyway(node)
 
     def dropped(self, node_id: int) -> None:
         """Record that the kernel must ask for this file's size. While it is open, writes then need no invalidation."""

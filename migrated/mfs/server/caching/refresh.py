@@ -26,12 +26,17 @@ from migrated.mfs.server.caching.attr_leases import Facts, version_of
 _UNSURE_REPLIES: Final = 2
 
 
-def refresh(node: Inode, drop_pages: Callable[[int], bytes]) -> bytes:
-    """The messages after which the host sees the file as it is now; empty if it does already. Blocks like stat(2)."""
+def refresh(node: Inode, drop_pages: Callable[[int], bytes], *, will_ask: bool = False) -> bytes:
+    """The messages after which the host sees the file as it is now; empty if it does already. Blocks like stat(2).
+
+    `will_ask`: the kernel asks for the size before the next read, and a new size may do instead of the messages.
+    """
     status = _status(node)
     if status is not None and node.emptied_at == version_of(status):
         return b""
     node.emptied_at = _version(status)
+    if will_ask and status is not None and (node.is_resized or node.size_bytes not in (-1, status.st_size)):
+        return b""
     messages = invalidate_attributes(node.id) + drop_pages(node.id)
     if status is not None and status.st_size and not node.may_use_pages:
         # An append sets the offset from the kernel's size, without asking. A later reader must not get the page.
@@ -46,11 +51,6 @@ def note_size(node: Inode, size_bytes: int) -> None:
     else:
         node.unsure_replies, node.is_resized = _UNSURE_REPLIES, True
     node.size_bytes = size_bytes
-
-
-def drops_pages_anyway(node: Inode) -> bool:
-    """Whether a new size costs the kernel all pages that it has of an open file. Blocks like stat(2)."""
-    return node.is_resized or ((status := _status(node)) is not None and node.size_bytes not in (-1, status.st_size))
 
 
 def note_creation(node: Inode, status: os.stat_result) -> None:
