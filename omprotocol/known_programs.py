@@ -66,6 +66,8 @@ class ProgramProfile(NamedTuple):
     is_shell: bool = False
 
     # What it does to other processes
+    leaves_files_to_children: bool = False
+    """While it waits, it does not use the offsets that it shares with its children, although it catches signals."""
     is_debugger: bool = False
     """It opens the list of another process's mappings in order to debug or profile that process."""
 
@@ -148,7 +150,8 @@ _ROWS: Final = (
     _interpreters("lua|luajit|dotnet|mono|R|octave|octave-cli|guile|awk|gawk|mawk|sh|dash|zsh|tclsh"),
     ("gdb|lldb|lldb-server|eu-stack|py-spy|pystack|austin|rbspy", ProgramProfile(is_debugger=True)),
     ("|".join(SHELLS), ProgramProfile(serves_terminal=True)),
-    ("|".join(_COMMAND_SHELLS), ProgramProfile(is_shell=True)),
+    ("|".join(_COMMAND_SHELLS), ProgramProfile(is_shell=True, leaves_files_to_children=True)),
+    ("g?make|timeout|xargs|su", ProgramProfile(leaves_files_to_children=True)),
 )
 """A pattern for the last components of a program's path, and its facts.  A program has those of all its rows."""
 

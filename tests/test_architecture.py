@@ -36,7 +36,7 @@ NAMING_PROGRAMS = {
     "omdiscd.core.job_files": "labels a job in the timeline by the suffix of its source file",
 }
 """The modules of the daemon and its libraries that may name a program, and why."""
-ALSO_WORDS = {"as", "find", "go", "make", "node", "login", "screen", "sh", "cc", "ld", "mono", "su"}
+ALSO_WORDS = {"as", "find", "go", "make", "timeout", "node", "login", "screen", "sh", "cc", "ld", "mono", "su"}
 """Programs whose names occur in the code with another meaning."""
 FILE_READERS = {"open", "Path", "read_proc", "read_text", "read_own_text", "read_of_threads"}
 
