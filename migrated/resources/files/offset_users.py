@@ -12,14 +12,12 @@ from migrated.core.syscall_table import numbers_of
 from migrated.linux.procfs import status_fields
 from migrated.probe.file_users import all_pids
 from migrated.probe.relatives import is_outside
-from migrated.probe.status import children_or_empty, read_comm, read_profile, syscalls_of_threads
+from migrated.probe.status import children_or_empty, read_profile, syscalls_of_threads
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.relay.needless_calls import catches_signals
 
 _CHILD_WAITS: Final = frozenset(numbers_of("wait4 waitid"))
 _WAITS: Final = _CHILD_WAITS.union(numbers_of("rt_sigsuspend rt_sigtimedwait"))
-_RUNNERS: Final = (b"make", b"gmake", b"timeout", b"xargs", b"su", b"runuser")
-"""Like shells, these catch signals, and yet leave their files to the commands that they run."""
 
 
 def is_contested(holders: Iterable[int], ancestors: Collection[int]) -> bool:
@@ -45,9 +43,9 @@ def _only_waits(pid: int, ancestors: Collection[int]) -> bool:
     calls = [call for _, call in syscalls_of_threads(pid)]
     if len(calls) != 1 or calls[0].number not in _WAITS:
         return False
+    if read_profile(pid).leaves_files_to_children:
+        return True
     try:
-        if read_profile(pid).is_shell or read_comm(pid) in _RUNNERS:
-            return True
         if calls[0].number not in _CHILD_WAITS or catches_signals(status_fields(pid)):
             return False
     except OSError:  # it has been killed
