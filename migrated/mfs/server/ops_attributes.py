@@ -52,6 +52,7 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if node.kind == stat.S_IFDIR:
             session.directory_prefetch_budget = PREFETCH_BUDGET
         elif node.unsure_replies and session.watch is not None and not session.has_no_opens:  # see caching/refresh
+            node.is_followed |= file is not None
             session.watch.dropped(node.id)
             return ATTR_HEAD.pack(0, 0) + answer[ATTR_HEAD.size :]
     return answer

@@ -343,7 +343,7 @@ def read_into(session: ServerSession, body: memoryview, room: memoryview) -> int
     if args.size > len(room):
         raise WireError("a read larger than agreed")
     file = session.file(args.fh)
-    file.node.emptied_at, file.node.is_resized = (), False
+    file.node.emptied_at, file.node.has_grown = (), False
     return os.preadv(file.fd, [room[: args.size]], args.offset)
 
 

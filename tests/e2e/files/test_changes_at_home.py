@@ -48,6 +48,8 @@ while announced := os.read(0, 4096):
         old_ends.append(size)
     if os.pread(fd, 1, size - 1) != b"x":
         short_reads.append(size)
+    if size > 1000:  # now with an open for each record
+        fd = os.close(fd) or os.open("file", 0)
 print(old_ends, short_reads, {IS_AWAY})
 """
 
@@ -175,8 +177,10 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
 
 @pytest.mark.parametrize("how", AWAY)
 def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: Node, how: str) -> None:
-    launcher = ["mosrun", "-2"] if how == "placed" else ["sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
-    command = ["nomig", "mosrun", "-l", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", FOLLOWS]
+    launcher = (
+        ["mosrun", "-l", "-2"] if how == "placed" else ["mosrun", "-l", "sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
+    )
+    command = ["nomig", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", FOLLOWS]
     assert home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout == "[] [] True\n"
 
 

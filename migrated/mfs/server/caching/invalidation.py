@@ -212,7 +212,7 @@ class Invalidator:
         """Record an open of a regular file, before its reply."""
         self._open[slot_of(node)] = node
         if node.handles == 1:
-            node.is_resized = False  # it may get pages without a READ
+            node.has_grown = False  # it may get pages without a READ
             version = version_of(status)
             has_no_old_size = node.told[: len(version)] in ((), version)  # the kernel may have ignored what it was told
             node.emptied_at = version if has_no_old_size and not (keeps_pages or node.is_uncached) else ()
@@ -415,10 +415,15 @@ class Invalidator:
             self._add_invalidations(self._standing.take())
 
     def dropped(self, node_id: int) -> None:
-        """Record that the kernel must ask for this file's size. While it is open, writes then need no invalidation."""
-        if (node := self._open_node(node_id)) is not None:
+        """Record that the kernel must ask for the size of this file. If it is in use, writes need no invalidation."""
+        if (node := self._used_node(node_id)) is not None:
             self._uncached.add(node_id)
             self._attr_leases.dropped(node)
+
+    def _used_node(self, node_id: int) -> Inode | None:
+        """A job may follow a file with an open for each read."""
+        node = self._attr_leases.nodes.known(node_id)
+        return node if node is not None and (node.used_fd >= 0 or node.is_followed) else None
 
     def _open_node(self, node_id: int) -> Inode | None:
         node = self._attr_leases.nodes.known(node_id)
@@ -469,7 +474,7 @@ class Invalidator:
         if now - self._rotated_at > self._cache_s:
             self._sent_before, self._sent = self._sent, {}
             # The event of the guest's own write must not become an invalidation of an open file (see refresh).
-            self._uncached = set(filter(self._open_node, self._uncached))
+            self._uncached = set(filter(self._used_node, self._uncached))
             self._open = {slot_of(node): node for node in self._open.values() if node.handles}
             self._changed = self._take_changed()
             self._rotated_at = now

@@ -29,13 +29,15 @@ _UNSURE_REPLIES: Final = 2
 def refresh(node: Inode, drop_pages: Callable[[int], bytes], *, will_ask: bool = False) -> bytes:
     """The messages after which the host sees the file as it is now; empty if it does already. Blocks like stat(2).
 
-    `will_ask`: the kernel asks for the size before the next read, and a new size may do instead of the messages.
+    `will_ask`: the kernel asks for the size before the next read. A mapping does not, so the pages are left to a
+    new size only if the job follows the file with read(2).
     """
     status = _status(node)
     if status is not None and node.emptied_at == version_of(status):
         return b""
-    node.emptied_at = _version(status)
-    if will_ask and status is not None and (node.is_resized or node.size_bytes not in (-1, status.st_size)):
+    has_grown = node.has_grown or (status is not None and 0 <= node.size_bytes < status.st_size)
+    needs_no_drop, node.emptied_at = has_grown if node.is_followed else bool(node.emptied_at), _version(status)
+    if will_ask and needs_no_drop:
         return b""
     messages = invalidate_attributes(node.id) + drop_pages(node.id)
     if status is not None and status.st_size and not node.may_use_pages:
@@ -49,7 +51,7 @@ def note_size(node: Inode, size_bytes: int) -> None:
     if node.size_bytes in (-1, size_bytes):
         node.unsure_replies = max(0, node.unsure_replies - 1)
     else:
-        node.unsure_replies, node.is_resized = _UNSURE_REPLIES, True
+        node.unsure_replies, node.has_grown = _UNSURE_REPLIES, size_bytes > node.size_bytes
     node.size_bytes = size_bytes
 
 
@@ -61,7 +63,7 @@ def note_creation(node: Inode, status: os.stat_result) -> None:
 
 def note_write(node: Inode, offset: int, size_bytes: int) -> None:
     """The job has written to the file. Its kernel drops the attributes by itself, and keeps only whole pages."""
-    node.size_bytes, node.is_resized = max(node.size_bytes, offset + size_bytes), False
+    node.size_bytes, node.has_grown = max(node.size_bytes, offset + size_bytes), False
     if node.emptied_at:
         node.emptied_at = _version(_status(node)) if size_bytes < PAGE_BYTES or not node.may_use_pages else ()
 

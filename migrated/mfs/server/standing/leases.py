@@ -153,10 +153,10 @@ class StandingLeases:
         node.told = self._facts_of(status) + (() if is_settled(status) else _UNSETTLED)
 
     def dropped(self, node: Inode) -> None:
-        """The kernel has dropped the attributes of this open file, which must not be invalidated once more."""
+        """The kernel has dropped the attributes of this file in use, which must not be invalidated once more."""
         if node.has_open_lease:
             self._invalidate(node)
-        elif self._is_open(node):
+        elif self._is_open(node) or node.is_followed:
             node.told = ()
 
     def record_missing(self, directory: Inode, name: bytes, now: float) -> int:
