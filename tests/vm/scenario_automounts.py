@@ -12,14 +12,14 @@ signal.sigwait({signal.SIGUSR1})
 """
 
 
-def run_away(home: Machine, host: Machine, code: str) -> Job:
-    """Move a Python program before it runs `code`, after which it must still be away."""
+def run_away(home: Machine, host: Machine, code: str, *, stays: bool) -> Job:
+    """Move a Python program before it runs `code`.  `stays`: whether it must still be away after that."""
     job = home.start(f"python3 -u -c '{AFTER_SIGNAL}{code}; print(\"done\"); signal.pause()'")
     job.wait_for_line("waiting")
     job.migrate(host.number)
     job.signal("USR1")
     job.wait_for_line("done")
-    assert job.where() == host.number
+    assert (job.where() == host.number) == stays
     return job
 
 
@@ -28,7 +28,7 @@ def mounted(home: Machine, top: str) -> list[str]:
 
 
 @on("12+12")
-def test_the_points_of_systemd_are_mounted_by_a_use_and_not_by_a_listing(pair: Pair) -> None:
+def test_the_points_of_systemd_are_mounted_only_by_a_use(pair: Pair) -> None:
     home, host = pair
     names = "read", "entered", "placed", "unused"
     points = " ".join(f"/direct/{name}" for name in names)
@@ -39,13 +39,17 @@ def test_the_points_of_systemd_are_mounted_by_a_use_and_not_by_a_listing(pair: P
         done
     """)
     try:
-        code = 'print(*sorted(os.listdir("/direct"))); print(open("/direct/read/input").read().strip())'
+        job = run_away(home, host, 'print(*sorted(os.listdir("/direct")))', stays=True)
+        assert job.lines[1:-1] == [" ".join(sorted(names))]
+        run_away(home, host, 'os.stat("/direct/unused")', stays=False)
+        for stays in (False, True):
+            job = run_away(home, host, 'print(open("/direct/read/input").read().strip())', stays=stays)
+            assert job.lines[1:-1] == ["/direct/read"]
         job = run_away(
-            home, host, f'{code}; os.chdir("/direct/entered"); os.mkdir("new"); print(*sorted(os.listdir()))'
+            home, host, 'os.chdir("/direct/entered"); os.mkdir("new"); print(*sorted(os.listdir()))', stays=False
         )
-        assert job.lines[1:-1] == [" ".join(sorted(names)), "/direct/read", "input new"]
-        placed = home.user(f"mosrun -{host.number} grep -hE '^(/|Seccomp:)' /direct/placed/input /proc/self/status")
-        assert placed.split() == ["/direct/placed", "Seccomp:", "2"]  # at home it has no filter
+        assert job.lines[1:-1] == ["input new"]
+        assert home.user(f"mosrun -{host.number} cat /direct/placed/input").strip() == "/direct/placed"
         assert mounted(home, "/direct") == ["/direct/read", "/direct/entered", "/direct/placed"]
     finally:
         home.end_jobs()
@@ -60,11 +64,11 @@ def test_so_are_those_of_a_browsable_map(pair: Pair) -> None:
     automounter = home.start(f"python3 {PROGRAMS}/browsable_map.py /indirect /srv/indirect", user="root")
     try:
         automounter.wait_for_line("ready")
-        job = run_away(home, host, 'print(*sorted(os.listdir("/indirect")), *os.listdir("/indirect/used"))')
-        assert job.lines[1:-1] == ["unused used input"]
+        for stays in (False, True):
+            code = 'print(*sorted(os.listdir("/indirect")), *os.listdir("/indirect/used"))'
+            assert run_away(home, host, code, stays=stays).lines[1:-1] == ["unused used input"]
+        run_away(home, host, 'os.stat("/indirect/unused")', stays=False)
         assert mounted(home, "/indirect") == ["/indirect/used"]
-        run_away(home, host, 'os.stat("/indirect/unused")')  # at home, this mounts nothing
-        assert mounted(home, "/indirect") == ["/indirect/used", "/indirect/unused"]
     finally:
         automounter.signal("TERM")
         automounter.wait()

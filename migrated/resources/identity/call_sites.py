@@ -53,6 +53,7 @@ _FUNCTIONS: Final = {
         ("write", (0,), "send sendto sendmsg sendmmsg shutdown close __close_nocancel"),
         ("write", (1,), "tee"),
         ("write", (2,), "splice"),
+        ("pwrite64", (0,), "pwrite pwritev"),
         ("read", (0, 2), "read"),
         ("readv", (0,), "readv"),
         ("recvfrom", (0, 3), "recv recvfrom"),
@@ -64,7 +65,7 @@ _FUNCTIONS: Final = {
     )
     for function in functions.split()
 }
-"""The functions by which a process acts on an output, or can find an input empty: see `before_use` in translate.c."""
+"""The functions by which a process acts on an output or a log, or can find an input empty: see translate.c."""
 _RESTORER: Final = bytes.fromhex("48c7c00f0000000f05")  # mov rax, RT_SIGRETURN; syscall
 """glibc's __restore_rt, to which signal handlers return.  It comes just before the function with rt_sigaction(2).
 

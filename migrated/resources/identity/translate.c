@@ -25,7 +25,7 @@ enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, EALREADY = 114, EINPROGRESS = 115 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x5422, TCSETSF2 = 0x542D, SIGTTOU = 22 };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000, SOCKET = 0140000, DEVICE = 0020000 };
-enum { READ = 0, WRITE = 1, SENDFILE = 40, PWRITEV2 = 328, RECVFROM = 45, SELECT = 23, EPOLL_WAIT = 232, FIONREAD = 0x541B };
+enum { READ = 0, WRITE = 1, PWRITE = 18, SENDFILE = 40, PWRITEV2 = 328, RECVFROM = 45, SELECT = 23, EPOLL_WAIT = 232, FIONREAD = 0x541B };
 enum { SPLICE = 275, TEE = 276, VMSPLICE = 278 };
 enum { OWN_INPUT_COMPLETE = 1, ALL_INPUT_COMPLETE = 2 }; /* as in relay/input_looks.py */
 enum { TTY_MAJOR = 5, PTS_MAJOR = 136 };
@@ -397,14 +397,6 @@ static void announce_read(long number, int fd, long argument) {
     else if (!promptly(IOCTL, fd, FIONREAD, (long)&bytes) && !bytes) announce_look(READ, fd, 0);
 }
 
-/* Called before a function of the C library that amounts to the call `number`: see call_sites.py. */
-__attribute__((used)) static void before_use(long number, long first, long second) {
-    if (!table.count || (number == IOCTL && (unsigned)second != FIONREAD)) return;
-    if (number == WRITE) announce_output(first);
-    else if (number == POLL || number == SELECT || number == EPOLL_WAIT) announce_look(number, first, second);
-    else announce_read(number, first, second);
-}
-
 /* Whether the descriptor writes to a log with a shared offset. The filter does not know the numbers of duplicates. */
 static int is_common_log(long fd) {
     const volatile struct row *row = table.rows + table.count;
@@ -414,6 +406,16 @@ static int is_common_log(long fd) {
     while (--row > table.rows && row->device == COMMON_LOG)
         if (row->inode == found.status.inode) return promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR);
     return 0;
+}
+
+/* Called before a function of the C library that amounts to the call `number`: see call_sites.py. */
+__attribute__((used)) static void before_use(long number, long first, long second) {
+    if (!table.count || (number == IOCTL && (unsigned)second != FIONREAD)) return;
+    if (number == PWRITE && !is_common_log((int)first)) return;
+    if (number == PWRITE) promptly(IOCTL, first, SEEK_IN_LOG, 0); /* it returns at home */
+    else if (number == WRITE) announce_output(first);
+    else if (number == POLL || number == SELECT || number == EPOLL_WAIT) announce_look(number, first, second);
+    else announce_read(number, first, second);
 }
 
 /* A host's kernel knows neither where an append has landed, nor what others have written to a shared standard output. */
@@ -429,7 +431,7 @@ static long seek_as_at_home(const struct registers *asked) {
     here = promptly(LSEEK, fd, asked->rsi, asked->rdx);
     /* FUSE seeks by the old size if an invalidation has crossed its request for the new one. fstat(2) has the reply. */
     struct stat status;
-    if (!table.count || (int)asked->rdx != SEEK_END || here < 0 || promptly(FSTAT, fd, (long)&status, 0)) return here;
+    if (!table.count || (int)asked->rdx != SEEK_END || promptly(FSTAT, fd, (long)&status, 0)) return here;
     at_home = status.bytes + asked->rsi;
     int is_served = status.device == table.served && (status.mode & TYPE) == REGULAR;
     return is_served && at_home != here ? promptly(LSEEK, fd, at_home, SEEK_SET) : here;

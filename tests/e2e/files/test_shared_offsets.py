@@ -140,6 +140,13 @@ def test_a_duplicate_of_a_log_has_the_same_offset(home: Node, how: str) -> None:
         assert parent("os.lseek(1, 0, 1), open('file').read()") == "(2, 'axc')"
 
 
+def test_a_pwrite_to_a_duplicate_of_a_log_leaves_the_offset(home: Node) -> None:
+    with family(home, "moved", opening(1, "os.O_WRONLY")) as (parent, child, is_away):
+        child("os.write(copy := os.dup(1), b'ab')")
+        assert (child("os.pwrite(copy, b'c', 2)"), is_away()) == ("1", False)
+        assert parent("os.lseek(1, 0, 1), open('file').read()") == "(2, 'abc')"
+
+
 @pytest.mark.parametrize(
     ("how", "flags", "write", "size"),
     [
