@@ -505,6 +505,12 @@ class Tracee:
         self._enter(number, arguments)
         self.detach()
 
+    def leave_traced(self, number: Call, *arguments: int) -> None:
+        """Like `leave`, but keep tracing the thread.  It then stays a zombie until this process waits for it."""
+        self._enter(number, arguments)
+        self.close()
+        _ptrace(_CONT, self.tid)
+
     def clone(self, flags: int, within: contextlib.AbstractContextManager[None] | None = None) -> Tracee:
         """Inject clone(2) and return the new task, stopped before its first instruction with the same registers.
 

@@ -156,9 +156,9 @@ class HomeFiles(HomeSide):
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:
         if ended is not None:
             apply_final_offsets(self.home.tree, self._files, ended.offsets)
-            self._files.close()  # or the parent could not execute a file that it has written
-            if not ended.orphans and self.home.session is not None:
-                self._release(self.home.session)
+        self._files.close()  # or the parent could not lock or execute a file that it has written
+        if ended is not None and not ended.orphans and self.home.session is not None:
+            self._release(self.home.session)
         yield
 
     def _release(self, session: Session) -> None:

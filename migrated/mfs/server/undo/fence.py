@@ -16,6 +16,7 @@ from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, Header
 from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.server.session import ServerSession
+from migrated.probe.status import state_of
 from omprotocol import linux_calls
 
 SOLE_JOB: Final = 1
@@ -88,6 +89,6 @@ def _has_ended(pid: int) -> bool:
     except OSError as error:  # without a free descriptor, the shim's own fence follows in a moment
         return error.errno == errno.ESRCH
     try:
-        return bool(readable([pidfd], 0))
+        return bool(readable([pidfd], 0)) or state_of(pid) == "Z"  # see migrated.deputy.exit_delay
     finally:
         os.close(pidfd)
