@@ -80,10 +80,11 @@ class HeldProcess:
         self._blocked, self._ignored = start.blocked_signals, start.ignored_signals
         return start
 
-    async def commit(self, on_signal: Callable[[bytes], None], on_killed: Callable[[], None]) -> None:
+    async def commit(self, on_signal: Callable[[bytes], None], on_killed: Callable[[], bool | None]) -> None:
         """Make sure that the program does not run at home.  Call it after `describe`.  Raises StaysHome.
 
         `on_signal` gets the siginfo of each signal that is sent to the deputy, but not before this has returned.
+        For `on_killed`, see `Traced.on_death`.
         """
         try:
             await self._check_own_state()
@@ -102,9 +103,8 @@ class HeldProcess:
         except ProcessGone, ProcessVanished, OSError:
             raise StaysHome(NotPlaced.START_ENDED()) from None
 
-        def killed() -> None:
-            if self._finish(RanAway(self.pid, None)):
-                on_killed()
+        def killed() -> bool | None:
+            return self._finish(RanAway(self.pid, None)) and on_killed()
 
         def exiting() -> None:
             if self._traced is not None and self.witness is not None and self.witness.pid:

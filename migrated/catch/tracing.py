@@ -26,6 +26,7 @@ _EVENT_EXEC, _EVENT_EXIT, _EVENT_STOP = 4, 6, 128
 _WAIT_ALL: Final = 0x40000000
 _PEEK: Final = os.WEXITED | os.WNOHANG | os.WNOWAIT | _WAIT_ALL
 """For waitid(2), which also reports the stops of a tracee without being asked."""
+_STOPPED: Final = 0x7F
 _SIGINFO_BYTES: Final = 128
 
 
@@ -133,8 +134,9 @@ class SeizedProcess:
 class Traced(SeizedProcess):
     """A process whose stops the event loop waits for.
 
-    A stop that `stop` or `step` waits for goes to them, any other to `on_stop`.  `on_death` is called once, after the
-    parent has been told.  With `stops_at_exit`, `on_exit` is called before that, while its children are still its own.
+    A stop that `stop` or `step` waits for goes to them, any other to `on_stop`.  `on_death` is called once, before the
+    parent is told; if it returns True, it must do that itself by waiting for the process.  With `stops_at_exit`,
+    `on_exit` is called before that, while its children are still its own.
     """
 
     _all: ClassVar[dict[int, Traced]] = {}
@@ -143,7 +145,7 @@ class Traced(SeizedProcess):
         """Seize the process without stopping it.  Raises PermissionError if it has a tracer."""
         self.on_stop: Callable[[PtraceStop], None] = lambda _stop: None
         self.on_exit: Callable[[], None] = lambda: None
-        self.on_death: Callable[[], None] = lambda: None
+        self.on_death: Callable[[], bool | None] = lambda: None
         self._awaited: asyncio.Future[PtraceStop] | None = None
         self.listen_for_stops()
         super().__init__(pid, dies_with_us=dies_with_us, stops_at_exit=stops_at_exit)
@@ -167,28 +169,37 @@ class Traced(SeizedProcess):
 
     def _poll(self) -> None:
         try:
-            pid, status = os.waitpid(self.pid, _WAIT_ALL | os.WNOHANG)
+            if (changed := os.waitid(os.P_PID, self.pid, _PEEK)) is None:
+                return
+            if changed.si_code == os.CLD_TRAPPED:
+                os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOHANG | _WAIT_ALL)  # never reaps it
         except ChildProcessError:
-            pid, status = self.pid, 0
-        if status >> 16 == _EVENT_EXIT:
+            changed = None
+        if changed is None or changed.si_code != os.CLD_TRAPPED:
+            self._died()
+        elif (status := changed.si_status << 8 | _STOPPED) >> 16 == _EVENT_EXIT:
             try:
                 self.on_exit()
             finally:
                 with contextlib.suppress(ProcessGone):
                     self.resume()
-        elif pid:
-            self._changed(status)
+        else:
+            self._stopped(status)
 
-    def _changed(self, status: int) -> None:
+    def _take_awaited(self) -> asyncio.Future[PtraceStop] | None:
         awaited, self._awaited = self._awaited, None
-        if awaited is not None and awaited.cancelled():
-            awaited = None
-        if not os.WIFSTOPPED(status):
-            del self._all[self.pid]
-            if awaited is not None:
-                awaited.set_exception(ProcessGone(self.pid))
-            self.on_death()
-        elif awaited is not None:
+        return None if awaited is None or awaited.cancelled() else awaited
+
+    def _died(self) -> None:
+        del self._all[self.pid]
+        if (awaited := self._take_awaited()) is not None:
+            awaited.set_exception(ProcessGone(self.pid))
+        if not self.on_death():
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(self.pid, _WAIT_ALL | os.WNOHANG)
+
+    def _stopped(self, status: int) -> None:
+        if (awaited := self._take_awaited()) is not None:
             awaited.set_result(PtraceStop(status))
         else:
             with contextlib.suppress(ProcessGone):  # its death is the next change

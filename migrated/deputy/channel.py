@@ -6,6 +6,7 @@ user can write to it, so every message is checked and malformed ones are dropped
 
 import contextlib
 import os
+import select
 import signal
 import socket
 import struct
@@ -114,6 +115,13 @@ class DeputyChannel:
     def fileno(self) -> int:
         """Return the descriptor that is readable when signals have arrived. Call `receive` until it returns nothing."""
         return self._socket.fileno()
+
+    @property
+    def is_hung_up(self) -> bool:
+        """Like `ended`, without reading the channel."""
+        watch = select.poll()
+        watch.register(self._socket, select.POLLHUP)
+        return bool(watch.poll(0))
 
     def receive(self) -> list[ForwardedSignal]:
         """The signals that have arrived, oldest first. Malformed messages are counted and dropped."""

@@ -14,11 +14,12 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy import fanotify
+from migrated.deputy.exit_delay import living_threads
 from migrated.deputy.taken_locks import TakenLock
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
 from migrated.probe.file_users import FileKey, descends_from, holders_of
-from migrated.probe.maps import read_stat, read_status, read_threads
+from migrated.probe.maps import read_stat, read_status
 from migrated.probe.status import read_syscall
 from migrated.ptrace.seize import is_other_shim, release_all, seize_thread
 from migrated.ptrace.short_transfers import repair_threads
@@ -72,7 +73,7 @@ def _threads(pid: int) -> list[int]:
     """The living threads of a competitor.  Another shim takes no lock that it has not had."""
     with contextlib.suppress(ProcessGone):
         is_own = descends_from(pid, [os.getpid()]) or int(read_status(pid)["TracerPid"]) == os.getpid()
-        return [] if is_own or is_other_shim(pid) else read_threads(pid)
+        return [] if is_own or is_other_shim(pid) else living_threads(pid)
     return []
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy, check_is_deputy
+from migrated.deputy.exit_delay import DeputyThread, add_zombie, mark_delayed
 from migrated.probe.maps import read_stat
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
@@ -33,6 +34,12 @@ def reap_child(pid: int, deputy: Deputy, child: int) -> None:
     _try_in_deputy(pid, deputy, lambda tracee: tracee.reap(child, os.WNOHANG))
 
 
+def delay_exit(deputy: Deputy) -> None:
+    """See `migrated.deputy.exit_delay`.  The first call blocks for about a millisecond; never raises."""
+    if not mark_delayed(deputy.pid):
+        _try_in_deputy(deputy.pid, deputy, add_zombie)
+
+
 def give_foreground(pid: int, deputy: Deputy, number: int, group: int) -> None:
     """Make `group` the foreground process group of the terminal at the deputy's descriptor `number`.
 
@@ -49,7 +56,7 @@ def run_in_deputy[Result](pid: int, deputy: Deputy, action: Callable[[Tracee], R
     """
     if read_stat(pid).start_ticks != deputy.start_ticks:  # the deputy has exited and its PID was reused
         raise ProcessGone(pid)
-    tracee = Tracee(pid)
+    tracee = DeputyThread(pid)
     try:
         tracee.stop()
         check_is_deputy(deputy)

@@ -18,10 +18,11 @@ from pathlib import Path
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal, take_from_all
 from migrated.deputy.create import Deputy
+from migrated.deputy.exit_delay import allow_exit, is_delayed, limit_delay
 from migrated.deputy.forked_records import record_path
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import ProcessLock
-from migrated.deputy.remote_calls import reap_child
+from migrated.deputy.remote_calls import delay_exit, reap_child
 from migrated.home.tree_locks import TreeLocks
 from migrated.images.processes import pending_signals, signal_number
 from migrated.linux.poll import readable
@@ -63,6 +64,7 @@ class Descendant:
             self.channel.close()
             self.channel = None
         if self.pidfd >= 0:
+            allow_exit(self.pid)
             os.close(self.pidfd)
             self.pidfd = -1
             self.lock.release()
@@ -207,6 +209,7 @@ class Descendants:
         """Stop forwarding signals."""
         for one in self.members.values():
             _unwatch(one)
+            limit_delay(one.pid)
         self._post = self._root_channel = None
 
     def poll(self) -> None:
@@ -217,6 +220,12 @@ class Descendants:
                     self._post(Signal(signo=signal.SIGSTOP, info=b"", pid=one.pid))
                 case signal.SIGCONT:
                     _send(one, signal.SIGCONT)
+
+    def delay_exits(self) -> None:
+        """Call `delay_exit` for the living deputies.  Only polls do that, so a brief child costs nothing more."""
+        for one in self.members.values():
+            if one.deputy is not None and one.channel is not None and not one.channel.ended:
+                delay_exit(one.deputy)
 
     def body_stopped(self, pid: int, keep_foreground: Callable[[], bool], *, stopped: bool) -> None:
         """Mirror in the deputy that the body of `pid` has stopped or continued.
@@ -273,6 +282,7 @@ class Descendants:
         if one is not None:
             _unwatch(one)
             _send(one, signal.SIGKILL)
+            allow_exit(pid)
             if one.is_forked:  # the job's next message may tell of its end
                 readable([one.pidfd], _END_S)
                 del self._groups[pid]
@@ -301,6 +311,7 @@ class Descendants:
 
     def _killed(self, one: Descendant) -> None:
         _unwatch(one)
+        limit_delay(one.pid)
         if self._post is not None:
             self._post(Signal(signo=signal.SIGKILL, info=b"", pid=one.pid))
 
@@ -324,8 +335,8 @@ class Descendants:
                 turn = self._before_continue(with_root)
             pid = 0 if with_root and not self._root_has_ended() else one.pid  # the body of this descendant may be gone
             self._post(Signal(signo=forwarded.signo, info=forwarded.raw, pid=pid, group=for_group, turn=turn))
-        if one.channel.ended:
-            asyncio.get_running_loop().remove_reader(one.channel.fileno())
+        if one.channel.ended and asyncio.get_running_loop().remove_reader(one.channel.fileno()) and is_delayed(one.pid):
+            self._killed(one)
 
 
 def is_ours(forwarded: ForwardedSignal) -> bool:

@@ -17,12 +17,12 @@ from typing import Any, get_args
 from migrated.core.commit_states import State
 from migrated.core.lease import renew_after_s
 from migrated.core.recall import Cause
+from migrated.deputy.exit_delay import living_threads
 from migrated.home.forks import answer_fork
 from migrated.home.recovery.terminal import show
 from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
-from migrated.probe.maps import read_threads
 from migrated.probe.progress import STALL_S, Gauge, Stalled, unless_stalled
 from migrated.relay.messages import ConfirmInput, ConfirmOutput
 from migrated.wire.fork_messages import ForkWanted, GroupWanted
@@ -206,7 +206,7 @@ class HomeDispatcher:
             return False
         if message.is_effect:  # before any handler, so that a process can never run twice
             self._home.lock.effect()
-            if self._fence.intercepts(message, self._admit, self._home.pidfd):
+            if self._fence.intercepts(message, self._admit, is_root_dead=self._home.is_root_dead):
                 return True
         self._admit(message)
         return True
@@ -301,7 +301,7 @@ class HomeDispatcher:
 
     def _threads_at_home(self) -> Iterator[int]:
         for pid in self._home.deputies:
-            yield from read_threads(pid)
+            yield from living_threads(pid)
 
     def _follow_ids(self, usage: UsageReport) -> None:
         home, living = self._home, [*usage.members, *usage.threads]

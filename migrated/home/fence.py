@@ -14,7 +14,6 @@ import signal
 from collections.abc import Callable
 from typing import Final
 
-from migrated.linux.poll import readable
 from migrated.mfs.server.undo.fence import FileFence
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BodyEnded, Message, Signal, UsageReport
@@ -51,9 +50,9 @@ class JobFence:
         self._files.close(self._job)
         self._held.clear()
 
-    def intercepts(self, message: Message, deliver: Deliver, pidfd: int) -> bool:
-        """Returns True if an effect is not to be handled now.  `deliver` may do that later.  `pidfd`: of the root."""
-        is_killed = not self._is_root_over.is_set() and bool(readable([pidfd], 0))
+    def intercepts(self, message: Message, deliver: Deliver, *, is_root_dead: bool) -> bool:
+        """Returns True if an effect is not to be handled now.  `deliver` may do that later."""
+        is_killed = is_root_dead and not self._is_root_over.is_set()
         if isinstance(message, BodyEnded):
             self._ended = message
             if is_killed and not message.orphans:

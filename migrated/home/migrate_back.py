@@ -216,6 +216,7 @@ def planned_return(
     `precopied`: by PID, where the deputies have pages of the rounds.  Raises NotInPlace, another MosixError or OSError.
     """
     home.ids_away.close()
+    home.originals.allow_exits()
     end_outdated_deputies(home, back)
     new_children = NewChildren(home.originals.descendants.forked)
     if home.originals.deputy is not None and home.originals.deputy.pid != home.pid:  # a successor

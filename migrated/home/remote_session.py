@@ -161,8 +161,7 @@ def end_killed_job(home: HomeState, session: HostSession) -> None:
     home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
     session.fence.close()
     session.link.post(Finish())
-    if session.is_standing:  # its server goes on, and its locks must not wait for a silent host
-        session.release_files(wait=False)
+    session.release_files()  # its parent waits for that, and must not wait for a silent host
     has_deputies = any(state_of(pid) not in "ZX" for pid in home.originals.descendants.from_home)
     if has_deputies or (home.originals.is_root_killed and session.fence.may_have_orphans(home.description.usage)):
         announce_end_of_children(home)

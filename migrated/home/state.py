@@ -24,6 +24,7 @@ from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
+from migrated.deputy.exit_delay import allow_exit, is_delayed
 from migrated.deputy.process_lock import JobLock
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.deputy.renice import SettingsWatch
@@ -44,6 +45,7 @@ from migrated.inplace.reserve_pids import IdsAway
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
+from migrated.linux.poll import readable
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.undo.control import UndoControl
@@ -256,6 +258,12 @@ class HomeState:
         return self.record.state
 
     @property
+    def is_root_dead(self) -> bool:
+        """Whether the root's deputy has ended, even if its parent cannot see that yet."""
+        channel = self.originals.channel if is_delayed(self.pid) else None
+        return bool(readable([self.pidfd], 0)) or (channel is not None and channel.is_hung_up)
+
+    @property
     def is_waiting(self) -> bool:
         """Whether the body is frozen because its host and home cannot reach each other."""
         return self.session is not None and self.lease.has_lapsed(now())
@@ -377,6 +385,7 @@ class HomeState:
         self.originals.successor.close()
         self.ids_away.close()
         self.id_claim.close()
+        allow_exit(self.pid)
 
     async def flush(self) -> None:
         """The process has ended: wait, with a timeout, until its last output is delivered."""

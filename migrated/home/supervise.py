@@ -19,6 +19,8 @@ from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
 from migrated.core.recovery.ending_signals import fatal_signal
 from migrated.deputy.core_dump import core_directory
+from migrated.deputy.exit_delay import allow_exit, is_delayed, limit_delay
+from migrated.deputy.remote_calls import delay_exit
 from migrated.home.descendants import is_ours
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
@@ -91,8 +93,10 @@ class Supervisor:
             partial(self._forward, self._home.session), self._note_sigcont, self._home.originals.channel, self._signals
         )
         try:
+            self._delay_exits()
             await self._until_over(dispatcher)
         finally:
+            limit_delay(self._home.pid)
             self._home.idle.end()
             self._home.originals.descendants.unwatch()
             self._loop.remove_reader(self._pidfd)
@@ -120,7 +124,7 @@ class Supervisor:
                 elif self._is_gone(dispatcher) and not self._is_recoverable:
                     return await self._guest_lost(dispatcher.why_lost)
                 elif self._has_no_orphans_left:
-                    self._killed.set()
+                    self._give_up()
                 self._log_waiting()
                 await self._watch_original()
                 self._poll_resources()
@@ -128,6 +132,13 @@ class Supervisor:
             for task in (lost, killed, event):
                 if task is not None:
                     task.cancel()
+
+    def _delay_exits(self) -> None:
+        home = self._home
+        if home.is_away and not home.is_filling_deputies and not home.is_root_dead:
+            assert home.originals.deputy is not None
+            delay_exit(home.originals.deputy)
+            home.originals.descendants.delay_exits()
 
     async def _until_poll(self, awaited: Iterable[asyncio.Future[Any]]) -> None:
         """Wait until one of `awaited` is done, or the next poll is due."""
@@ -173,17 +184,23 @@ class Supervisor:
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
         home = self._home
+        limit_delay(home.pid)
         is_alone = not home.originals.descendants.from_home and not home.originals.is_root_killed
-        if home.is_away and is_alone and (home.is_waiting or not promote_proxy_child(home)):
-            self._ending(None).close()
-        elif home.is_away and not home.is_waiting and home.session is not None:
+        if not home.is_away:
+            self._killed.set()
+        elif home.is_waiting or home.session is None or (is_alone and not promote_proxy_child(home)):
+            self._give_up()
+        elif not home.originals.is_root_killed:
             # Its children live on, as they would at home.  They are recalled when the host reports its end.
-            if not home.originals.is_root_killed:
-                home.originals.is_root_killed = True
-                home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
-                home.defer(partial(home.session.fence.kill_root, home.session.link))
-            return
-        self._killed.set()
+            home.originals.is_root_killed = True
+            home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
+            home.defer(partial(home.session.fence.kill_root, home.session.link))
+
+    def _give_up(self) -> None:
+        """The root has been killed, and nothing outlives it."""
+        if not self._killed.is_set():
+            self._ending(None).close()
+            self._killed.set()
 
     def _signals(self) -> None:
         channel, session = self._home.originals.channel, self._home.session
@@ -214,8 +231,8 @@ class Supervisor:
                     self._stopped_by_group = True
                 self._forward(session, Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
         self._signal_remote_children(but=signal.SIGCONT if has_continued else 0)
-        if channel.ended:
-            self._loop.remove_reader(channel.fileno())
+        if channel.ended and self._loop.remove_reader(channel.fileno()) and is_delayed(self._home.pid):
+            self._original_gone()
 
     def _signal_remote_children(self, but: int = 0) -> None:
         for message in self._home.remote_children.signals():
@@ -332,6 +349,7 @@ class Supervisor:
     async def _end_deputy(self, event: BodyEnded) -> None:
         channel = self._home.originals.channel
         assert channel is not None
+        allow_exit(self._home.pid)
         if self._home.originals.is_root_killed:
             self._home.originals.successor.close()
             return
@@ -363,8 +381,9 @@ class Supervisor:
     def _original_killed(self) -> None:
         assert self._home.session is not None
         end_killed_job(self._home, self._home.session)
-        self._home.settle(State.DEAD)
         self._home.originals.descendants.kill()
+        allow_exit(self._home.pid)
+        self._home.settle(State.DEAD)
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:
@@ -409,6 +428,7 @@ class Supervisor:
                 self._home.close_in_deputies(self._home.relays.release(relay))
         for kind in self._home.kinds:
             kind.poll()
+        self._delay_exits()
 
     async def _watch_original(self) -> None:
         """Poll for what the deputy cannot report: a SIGSTOP, a new foreground group, or its parent's death."""

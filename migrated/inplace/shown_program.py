@@ -15,6 +15,7 @@ import msgspec
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.deputy.cmdline import change_layout, read_names, show_names
 from migrated.deputy.create import Deputy
+from migrated.deputy.exit_delay import allow_exit
 from migrated.deputy.remote_calls import hurried, run_in_deputy
 from migrated.inplace.deputy_exec import exec_in_deputy
 from migrated.inplace.restore_state import read_death_signal, set_death_signal
@@ -57,6 +58,7 @@ def show_program(deputy: Deputy, wanted: RunningProgram, *, is_root: bool) -> bo
     if present.start == wanted.start or (present.path, present.environment) == (wanted.path, wanted.environment):
         return False
     names = read_names(deputy.pid)
+    allow_exit(deputy.pid)
     with hurried(deputy.pid):
         if has_executed := run_in_deputy(deputy.pid, deputy, partial(_execute, deputy, wanted, is_root)):
             show_names(deputy, names)

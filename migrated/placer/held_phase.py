@@ -26,6 +26,7 @@ from migrated.catch.held import HeldProcess
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.terms import UNPROTECTED_S
 from migrated.deputy.channel import ForwardedSignal
+from migrated.deputy.exit_delay import limit_delay, mark_delayed
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.notices import announce_loss, announce_wait
@@ -124,15 +125,18 @@ class HeldSupervisor:
             self._needs_deputy = True
             self.wake()
 
-    def on_killed(self) -> None:
-        """The held process has died, and its parent knows."""
+    def on_killed(self) -> bool:
+        """The held process has died.  Its parent learns that when the job's resources are closed."""
         if self._is_killed:
-            return
+            return False
+        mark_delayed(self._home.pid)
+        limit_delay(self._home.pid)
         self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
         if self._home.originals.is_root_killed and self._writing is None and not self._home.is_waiting:
             self._home.defer(partial(self._session.fence.kill_root, self._session.link))
         else:
             self._drop_job()
+        return True
 
     def _drop_job(self) -> None:
         self._is_killed = True

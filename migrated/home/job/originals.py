@@ -7,6 +7,7 @@ from migrated.core.page_runs import Run
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
+from migrated.deputy.exit_delay import allow_exit
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.home.descendants import Descendants
 
@@ -41,6 +42,11 @@ class JobDeputies:
             if self.deputy is None or (self.is_root_killed and others)
             else {self.deputy.pid: self.deputy} | others
         )
+
+    def allow_exits(self) -> None:
+        """Call `allow_exit` for all deputies."""
+        for pid in (self.pid, *self.descendants.members):
+            allow_exit(pid)
 
     @property
     def channels(self) -> list[DeputyChannel]:

@@ -22,7 +22,6 @@ from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_session import close_session
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.clock import now
-from migrated.linux.poll import readable
 from migrated.memory.node_memory import free_bytes
 from migrated.mfs.server.undo.control import Inexact, UndoFailed, Undone
 from migrated.resources.interface.errors import NotInPlace
@@ -86,6 +85,7 @@ async def recover(home: HomeState, progress: ReportProgress, *, may_be_inexact: 
             await progress(MoveProgress("fence"))
             await _until_stopped(home, session)
             await progress(MoveProgress("copy"))
+            home.originals.allow_exits()
             is_fed = await point.restore()
     except Exception as error:
         home.settle(State.AWAY)
@@ -138,7 +138,7 @@ def _refuse_if_signalled(home: HomeState, session: HostSession, point: RecoveryP
 def _why_not_now(home: HomeState, point: RecoveryPoint) -> Reason | None:
     """Signals wait in the deputies meanwhile.  The supervisor forwards them, and the next attempt finds them logged."""
     is_signalled = any(point.is_ended_by(one.pid, one.pending()) for one in home.originals.channels)
-    return WhyLost.RECOVERY_SIGNALLED() if is_signalled or readable([home.pidfd], 0) else home.points.why_none
+    return WhyLost.RECOVERY_SIGNALLED() if is_signalled or home.is_root_dead else home.points.why_none
 
 
 async def _roll_back(

@@ -143,7 +143,7 @@ class HomeSide:
         """Enter: the root's end is about to be journaled, after which a recovery would end the deputy.  Be quick.
 
         Leave: it is journaled, and the deputy is about to end in the same way.
-        `ended` is None if the only deputy was killed.  Its parent's wait(2) is returning, so nothing comes between.
+        `ended` is None if the root's deputy was killed, and nothing outlives it.  Its parent's wait(2) returns next.
         """
         return contextlib.nullcontext()
 

@@ -13,10 +13,10 @@ from migrated.wire.placed_records import listed_jobs, read_usage
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.e2e.conftest import PYTHON, ask, read_line
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, read_line, start
 from tests.support.clusters import ask as ask_daemon
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
-from tests.support.placed_lab import PLACING, wait_until_placing
+from tests.support.placed_lab import PLACING, processes_named, wait_until_placing
 from tests.support.shell_screen import PROMPT, Screen
 
 USER = "om"
@@ -341,3 +341,15 @@ def test_a_program_runs_at_home_if_the_host_does_not_answer(lab: Cluster, home: 
         assert run_at_home(home, "echo input | away 'cat >> once'; cat once") == "input\n"
     finally:
         signal_helper(lab.nodes[2], "standing", signal.SIGCONT)
+
+
+@pytest.mark.parametrize(
+    "before", ["pass", "__import__('ctypes').CDLL(None).prctl(15, b'new')"], ids=["held", "with a deputy"]
+)
+def test_its_parent_can_take_what_a_killed_job_has_held(home: Node, before: str) -> None:
+    command = [PYTHON, "-c", (PROGRAMS / "killer.py").read_text(), "mosrun", "-2"]
+    with start(home, *command) as parent:
+        pid = int(ask(parent, f'job_does({before!r}) and job_does(\'program = open("program", "a")\')'))
+        assert pid in jobs(home)
+        placers = processes_named(home, "om-placer")
+        assert ask(parent, f"kill({pid}, *{placers}), job.wait(), take_all()") == "(None, -9, 0)"

@@ -10,6 +10,7 @@ import pytest
 
 from migrated.home import fence as fence_module
 from migrated.home.fence import JobFence
+from migrated.linux.poll import readable
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
 from migrated.relay.messages import Data
 from migrated.wire.messages import BodyEnded, Message
@@ -37,7 +38,7 @@ class Host:
         await self.answers.wait()
 
     def says(self, message: Message) -> None:
-        if not self.fence.intercepts(message, self.handled.append, self._pidfd):
+        if not self.fence.intercepts(message, self.handled.append, is_root_dead=bool(readable([self._pidfd], 0))):
             self.handled.append(message)
 
     def kill_deputy(self) -> None:
