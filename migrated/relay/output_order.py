@@ -115,6 +115,11 @@ class OutputOrder:
         self._unwritten.add(output)
         self._tell_proxy(Guarded.CHANGES)
 
+    def note_message(self) -> None:
+        """The body waits in a call of which home has just been told.  Its later changes of files must follow that."""
+        self._confirmed = min(self._confirmed, Confirmation.WRITTEN)
+        self._tell_proxy(Guarded.CHANGES)
+
     def confirmed(self, answer: OutputConfirmed) -> None:
         """Take home's answer."""
         if (asked := self._asked.get(answer.number)) is None or asked.done():
