@@ -48,7 +48,6 @@ class Cause(enum.StrEnum):
     """The process stays away if its deputy can take the lock."""
     DATABASE = "database"
     """The process stays away if no other has the database open."""
-    NEW_NAME = "new-name"
     """Of a placed job only.  It stays away once its deputy shows the name."""
     SHARED_MEMORY = "shared-memory"
     """The name is the label of the dormant memory."""
@@ -100,7 +99,6 @@ RULES: Final = {
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
     Cause.RECORD_LOCK: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.DATABASE: RecallRule("it was about to {name}, which another process has open", RUNS_AWAY, is_optional=True),
-    Cause.NEW_NAME: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.SHARED_MEMORY: RecallRule("it was about to use {name}"),
     Cause.NEXT_COMMAND: RecallRule("{name}, which had left with its children, was about to start another", RUNS_AWAY),
     Cause.SHARED_WATCH: RecallRule(

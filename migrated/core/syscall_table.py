@@ -156,10 +156,12 @@ _SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ANYWH
 _NEW_PROGRAM: Final = ByOption(STATS_OPTION, ANYWHERE)
 """Tells the guest shim of a program that needs hooks."""
 _SECCOMP: Final = Recall(Cause.SECCOMP)
+PR_SET_NAME: Final = 15
 _PRCTL: Final = ByArgument(
     0,
     {
-        (1, 2, 3, 15, 16): ANYWHERE,  # set and get: PDEATHSIG, NAME; get: DUMPABLE
+        (1, 2, 3, 16): ANYWHERE,  # set and get: PDEATHSIG; get: DUMPABLE, NAME
+        (PR_SET_NAME,): EMULATED,
         (4,): _if_any(1, INT, ANYWHERE, Recall(Cause.SYSTEM_CALL, "close its memory to others")),  # SET_DUMPABLE
         (7, 8, 23, 24, 27, 28, 38, 39, 47): ANYWHERE,  # KEEPCAPS, CAPBSET, SECUREBITS, NO_NEW_PRIVS, CAP_AMBIENT
         (29, 30, 41, 42): ANYWHERE,  # TIMERSLACK, THP_DISABLE

@@ -11,6 +11,8 @@ import resource
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 
+from msgspec.structs import replace
+
 from migrated.core.affinity import granted
 from migrated.core.errors import ProcessGone
 from migrated.linux.core_pattern import NO_DUMP_LIMIT
@@ -35,6 +37,8 @@ class SettingsWatch:
         self._pids = pids
         self._known = _read(pids())
         self._is_held = False
+        self.needs_home = False
+        """Whether the last call of `changes` has left out a limit that only a return can give the body."""
 
     def begin(self, pid: int, passed_on: SchedulerSettings | None = None) -> None:
         """The body of `pid` has the settings `passed_on`; by default those that the process at home has now."""
@@ -54,12 +58,15 @@ class SettingsWatch:
 
         Those of a deputy in a ptrace stop are left for later: they may be a restore's, which an abort takes back.
         """
+        self.needs_home = False
         if self._is_held:
             return {}
         before, self._known = self._known, _read(self._pids())
         for pid, now in self._known.items():
             if before.get(pid, now) != now and state_of(pid) == "t":
                 self._known[pid] = before[pid]
+            elif left := _only_at_home(before.get(pid, now), now):
+                self._known[pid], self.needs_home = replace(now, limits=now.limits | left), True
         found = {pid: _changed(before.get(pid, now), now) for pid, now in self._known.items()}
         return {pid: one for pid, one in found.items() if one != SchedulerSettings()}
 
@@ -73,9 +80,10 @@ class SettingsWatch:
                 changed, main = _changed(self._known[pid], now), state.threads[0]
                 if changed.nice is not None or main.nice == now.nice:
                     main.nice = None
-                limits = state.limits | {
-                    number: _within(limit, state.limits[number][1]) for number, limit in changed.limits.items()
-                }
+                limits = dict(state.limits)
+                for number, limit in changed.limits.items():
+                    is_raised = limit[1] > self._known[pid].limits[number][1]
+                    limits[number] = limit if is_raised else _within(limit, limits[number][1])
                 state.limits = {number: limit for number, limit in limits.items() if limit != now.limits[number]}
 
     def keep_processors_in(self, attributes: Mapping[int, Attributes]) -> None:
@@ -112,6 +120,18 @@ def _changed(before: SchedulerSettings, now: SchedulerSettings) -> SchedulerSett
 
     nice = None if now.nice == before.nice else now.nice
     return SchedulerSettings(nice, differing(before.processors, now.processors), differing(before.limits, now.limits))
+
+
+def _only_at_home(before: SchedulerSettings, now: SchedulerSettings) -> dict[int, tuple[int, int]]:
+    """The former values of the changed limits that cannot be passed on.
+
+    A host raises no hard limit, and its kernel counts only the CPU time on its own node.
+    """
+    return {
+        number: before.limits[number]
+        for number, (_, hard) in _changed(before, now).limits.items()
+        if number == resource.RLIMIT_CPU or hard > before.limits[number][1]
+    }
 
 
 def _apply(body: int, settings: SchedulerSettings) -> None:

@@ -79,6 +79,8 @@ class HomeDispatcher:
         self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
         self.lost = asyncio.Event()
         self.why_lost = ""
+        self.waits_for: asyncio.Event | None = None
+        """No further message is handled until this is set."""
         self.ended: BodyEnded | None = None
         self._failed: Failed | None = None
         self._heartbeats = 0
@@ -188,7 +190,9 @@ class HomeDispatcher:
         self._link.post(Resume(keeps_tracking))
 
     def _call_handlers(self, message: Message) -> bool:
-        """Returns whether the message has any."""
+        """Returns whether the message has any, and need not wait."""
+        if self.waits_for is not None:
+            return False
         if not isinstance(message, LeaseRequest | UsageReport):
             self._home.idle.end()
         if error := self._session.failed_write():
@@ -243,6 +247,9 @@ class HomeDispatcher:
         return False
 
     async def _take(self, message: Message) -> None:
+        if self.waits_for is not None:
+            await self.waits_for.wait()
+            self.waits_for = None
         if isinstance(message, CapturedPart):
             if self._resuming:
                 self._parts.clear()

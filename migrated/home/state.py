@@ -371,8 +371,17 @@ class HomeState:
 
     def send_settings(self) -> None:
         """Pass on to the running body what `renice`, `taskset` or `prlimit` have set on its deputies."""
-        if self.is_away and self.session is not None and (changes := self.settings.changes()):
+        if not self.is_away or self.session is None:
+            return
+        if changes := self.settings.changes():
             self.session.link.post(LeaseGranted(0, changes))
+        if self.settings.needs_home:
+            self.recall(Cause.PRECAUTION, "get a limit that works only at home")
+
+    def recall(self, cause: Cause, name: str = "") -> None:
+        """Ask for a recall for which no thread waits."""
+        assert self.session is not None
+        self.recalls.put_nowait((self.session.link, RecallWanted(cause, self.pid, name=name), now()))
 
     def close_resources(self) -> None:
         """Close all resources and relays, so that the body can have no more effects at home."""

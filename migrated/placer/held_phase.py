@@ -8,8 +8,8 @@ cannot be put back.  So both wait until the program is known to run.
 
 The usual deputy is needed when the job forks, is stopped, signals a process at home, dumps core, leaves orphans, runs
 on after closing a pipe, or is to come home.  It is also needed when its process group gets a signal, and when the job
-has started another program and is 2 s old.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one in a
-compiler jail only when its second recovery point is due.
+has started another program or changed its name.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one
+in a compiler jail only when its second recovery point is due.
 
 If SIGKILL ends the held process, only the root is killed on the host.  Its orphans then come home, unless
 the fence closes (`migrated.home.fence`).

@@ -40,7 +40,6 @@ from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placed_home import JobStart
 from migrated.wire.messages import Go, Message, UsageReport
 from migrated.wire.placement_messages import StartJob
-from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveReport, ReportProgress, ShimStatus
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.reason import NO_REASON
@@ -94,9 +93,8 @@ class JobAtHome:
         order = StartJob(session.job, program, (0, 0), b"", may_fork=self._held.may_fork)
         if self._is_watched:
             order.may_fork, order.forks = False, _FORKS_MAX
-        start = JobStart(
-            order, self._host.files, self._need_deputy, self._held.is_worker, lockers=self._host.lock_router.lockers
-        )
+        start = JobStart(order, self._host.files, self._need_deputy, self._await_deputy, self._held.is_worker)
+        start.lockers = self._host.lock_router.lockers
         home = JobState(self._site, start, pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
@@ -133,8 +131,8 @@ class JobAtHome:
         home.settings.begin(home.pid, _settings_of(home.placement.order.program))
         self._host.on_lease.add(home.send_settings)
         cleanup.callback(self._host.on_lease.remove, home.send_settings)
-        self._host.recalls.add(recall := partial(self._recall, home, session))
-        cleanup.callback(self._host.recalls.remove, recall)
+        self._host.recalls.add(home.recall)
+        cleanup.callback(self._host.recalls.remove, home.recall)
         if self._is_wanted_home:
             supervisor.need_deputy()
         await home.at("placer-gone")
@@ -142,7 +140,7 @@ class JobAtHome:
 
         def screen(message: Message) -> bool:
             if self._is_watched and isinstance(message, UsageReport) and workers.asks_for_recall(message):
-                recall(Cause.WORKERS)
+                home.recall(Cause.WORKERS)
             if self._held.is_worker and isinstance(message, UsageReport) and home.points.schedule is not None:
                 home.points.schedule.expect(expected_cost_s(message.rss_bytes))
             return supervisor.screen(message)
@@ -170,10 +168,6 @@ class JobAtHome:
         else:
             await self._held.end(signal.SIGKILL, home.placement.cpu_s)  # it has ended, so this only tells the catcher
 
-    def _recall(self, home: JobState, session: HostSession, cause: Cause) -> None:
-        home.recalls.put_nowait((session.link, RecallWanted(cause, home.pid), now()))
-        self._need_deputy()
-
     def _unlist(self) -> None:
         self._site.records.remove(self._held.pid)
         self._held.came_home(NO_REASON if self._phase is None else self._phase.why_recalled)
@@ -181,6 +175,11 @@ class JobAtHome:
     def _need_deputy(self) -> None:
         if self._supervisor is not None:
             self._supervisor.need_deputy()
+
+    def _await_deputy(self) -> None:
+        assert self._dispatcher is not None
+        self._dispatcher.waits_for = self._has_deputy_or_ended
+        self._need_deputy()
 
     async def bring_home(self, progress: ReportProgress, *, may_be_inexact: bool) -> MoveReport:
         """Restore the job in place, or recover it if its host is silent.

@@ -6,6 +6,7 @@ from typing import cast
 
 from migrated.catch.description import ProgramStart
 from migrated.core.commit_states import State
+from migrated.core.recall import Cause
 from migrated.home.journal import Record
 from migrated.home.state import HomeSpec, HomeState
 from migrated.placer.journal import PlacedJournal
@@ -41,6 +42,10 @@ class JobState(HomeState):
         spec, record = _home_spec(site.spec, program), _first_record(site, program)
         sides = partial(_placer_sides, placement)
         super().__init__(spec, spec.identity, site.journal, record, PlacedLock(), pidfd, sides)
+
+    def recall(self, cause: Cause, name: str = "") -> None:
+        super().recall(cause, name)
+        self.placement.need_deputy()
 
     @property
     def sides(self) -> list[PlacerSide]:

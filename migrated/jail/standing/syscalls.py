@@ -28,7 +28,6 @@ from migrated.core.syscall_table import (
 
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX = 0x21, 1
-PR_SET_NAME: Final = 15
 _F_GETLK, _F_SETLK, _F_SETLKW, _F_OFD_GETLK = 5, 6, 7, 36
 _MAP_SHARED, _PROT_READ = 1, 1
 _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x1000, 0x10000, 435
@@ -93,7 +92,6 @@ _CHANGED: Final[dict[str, Rule]] = {
     "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK, (_F_GETLK, _F_OFD_GETLK): _LOCK_TEST}),
     "pidfd_open": _recall(_PIDFD),
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
-    "prctl": _except("prctl", {(PR_SET_NAME,): EMULATED}),
     "socket": _sockets(UNIX_SOCKET),
     "socketpair": _sockets(UNIX_SOCKET),
     "bind": _SERVER,

@@ -31,7 +31,8 @@ class JobStart:
     """What the kinds share about one job.  They complete `order` before it is sent.
 
     `files` and `lockers` belong to the host's file server.
-    `need_deputy` has the held process turned into the usual deputy soon.
+    `need_deputy` has the held process turned into the usual deputy soon.  After `await_deputy`, the host's further
+    messages also wait for that.
     A kind sets `needs_other_ends` in `classify` to have `HomeRelays.other_ends` filled, which takes milliseconds.
     `is_worker`: it is the worker of a pool, which may open semaphores and map files for reading.
     `cpu_s`: what the body and its children have used, once it has ended.
@@ -40,6 +41,7 @@ class JobStart:
     order: StartJob
     files: InheritedFiles
     need_deputy: Callable[[], None]
+    await_deputy: Callable[[], None]
     is_worker: bool = False
     needs_other_ends: bool = False
     cpu_s: float = 0.0

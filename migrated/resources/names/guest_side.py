@@ -6,28 +6,34 @@ from collections.abc import Collection, Iterable
 from typing import ClassVar
 
 from migrated.core.errors import ProcessGone
-from migrated.core.syscall_table import numbers_of
+from migrated.core.syscall_table import PR_SET_NAME, numbers_of
+from migrated.core.x86 import Call
 from migrated.deputy.cmdline import Names, read_names
 from migrated.inplace.shown_program import program_start, read_running_program
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
+from migrated.probe.sockets.sent_descriptors import read_memory
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.names.messages import NamesChanged, ProgramLasts
 from omprotocol.rhythm import BEAT_S
 
 _POLL_S = 2 * BEAT_S
+_NAME_BYTES = 16
+(SET_TID_ADDRESS,) = numbers_of("set_tid_address")
+"""Every C library begins with it."""
 
 
 class GuestNames(GuestSide):
-    """Reports the names of the processes that have deputies: at the start of a program, and by polling."""
+    """Reports the names of the processes that have deputies: at a new program or name, and by polling."""
 
-    syscalls: ClassVar[Collection[int]] = numbers_of("set_tid_address")  # every C library begins with it
+    syscalls: ClassVar[Collection[int]] = (SET_TID_ADDRESS, Call.PRCTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._has_arrived = False
         self._reported: dict[int, Names] = {}
-        self._new_programs = 0
+        self._just_told: dict[int, Names] = {}
+        """What calls have told since the last poll, which may have read something older."""
         self._starts: dict[int, tuple[tuple[int, int], int]] = {}
         """By PID on this machine: the `program_start`, and how many polls have found it."""
 
@@ -35,22 +41,27 @@ class GuestNames(GuestSide):
         self._has_arrived = True  # the earlier calls are CRIU's
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if self._has_arrived:
-            self._new_programs += 1
-            self._report(self._read([call.tid]))
+        if self._has_arrived and (call.number == SET_TID_ADDRESS or call.integer(0) == PR_SET_NAME):
+            for pid, names in self._read([call.tid]).items():
+                if call.number == Call.PRCTL and (name := read_memory(call.tid, call.words[1], _NAME_BYTES)):
+                    self._just_told[pid] = Names(name.partition(b"\0")[0], names.line).cut()
+                else:
+                    self._just_told[pid] = names
+                if self._report(pid, self._just_told[pid]):
+                    self.guest.outputs.note_message()
         return False
 
     async def run(self) -> None:
         while True:
             await self.guest.idle.next_poll(_POLL_S)
-            before = self._new_programs
             # In a thread: a body may hold its mmap lock while it waits for home's files.
             present, programs = await asyncio.to_thread(self._poll, self.guest.jail.pids())
             for message in programs:
                 self.guest.link.post(message)
-            if before == self._new_programs:  # or they may be older than those reported
-                self._report(present)
-                self._reported = present
+            present, self._just_told = present | self._just_told, {}
+            for pid, names in present.items():
+                self._report(pid, names)
+            self._reported = present
 
     def _poll(self, host_pids: Collection[int]) -> tuple[dict[int, Names], list[ProgramLasts]]:
         """A program is reported at its second poll, because showing it takes home longer than a brief one runs."""
@@ -78,8 +89,9 @@ class GuestNames(GuestSide):
                     found[pid] = names
         return found
 
-    def _report(self, present: dict[int, Names]) -> None:
-        for pid, names in present.items():
-            if self._reported.get(pid) != names:
-                self._reported[pid] = names
-                self.guest.link.post(NamesChanged(pid=pid, names=names))
+    def _report(self, pid: int, names: Names) -> bool:
+        """Returns whether they are new."""
+        if is_new := self._reported.get(pid) != names:
+            self._reported[pid] = names
+            self.guest.link.post(NamesChanged(pid=pid, names=names))
+        return is_new

@@ -3,36 +3,22 @@
 import contextlib
 
 from migrated.core.errors import ProcessGone
-from migrated.core.recall import Cause
 from migrated.deputy.cmdline import read_names
 from migrated.inplace.shown_program import read_running_program
-from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.placed_home import JobStart, PlacerSide
+from migrated.resources.interface.home import Session
+from migrated.resources.interface.placed_home import PlacerSide
 from migrated.resources.names.home_side import HomeNames
 from migrated.resources.names.messages import NamesChanged, ProgramLasts
 from migrated.wire.messages import Message
-from migrated.wire.recall_messages import RecallWanted
 
 
 class PlacerNames(PlacerSide, HomeNames):
-    """Keeps the latest names until there is a deputy, and asks for one if they are new."""
-
-    def __init__(self, home: Home, placement: JobStart) -> None:
-        super().__init__(home, placement)
-        home.recall_judges[Cause.NEW_NAME] = self
-
-    async def allows(self, wanted: RecallWanted) -> bool:
-        """Requests for a recall are judged only once the deputy exists."""
-        self._show()
-        return True
-
-    def recall_failed(self, wanted: RecallWanted) -> None:
-        """No recall is tried."""
+    """Keeps the latest names until there is a deputy, and has the job's later messages wait for one if they are new."""
 
     def handle(self, message: Message, session: Session) -> None:
         with contextlib.suppress(ProcessGone, OSError):
             if not self.home.deputies and self._is_new(message):
-                self.placement.need_deputy()
+                self.placement.await_deputy()
         super().handle(message, session)
 
     def _is_new(self, message: Message) -> bool:

@@ -116,6 +116,13 @@ def test_settings_that_are_changed_just_before_a_move_are_kept(home: Node, job: 
     assert ask(job, "__import__('resource').getrlimit(1)") == str((1 << 30, 1 << 31))
 
 
+def test_a_limit_on_its_cpu_time_brings_the_job_home(home: Node, job: NodeProcess) -> None:
+    migrate(home, job, 2)
+    home.run(["prlimit", "--cpu=700:800", "--pid", str(job.pid)], user="om")
+    home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{job.pid}").exists(), "the recall")
+    assert ask(job, "__import__('resource').getrlimit(0)") == "(700, 800)"
+
+
 def test_renice_reaches_a_child_that_has_just_been_forked_away(home: Node, job: NodeProcess) -> None:
     migrate(home, job, 2)
     child = ask(job, "(kid := child()).pid")

@@ -1,12 +1,15 @@
 """A program that a body starts shows in its deputy, and has the CPU time that the process has used so far."""
 
 import os
+import signal
+import threading
 
 import pytest
 
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.placed_lab import processes_named, send_signal
 
 SHELL = os.path.realpath("/bin/sh")
 JOB = """\
@@ -41,6 +44,28 @@ def test_the_root_shows_its_new_program_and_moves_on(home: Node, way: tuple[int 
             assert ask(job, "echo ${#NEW} $(readlink /proc/$$/exe)") == f"9000 {SHELL}"
         assert ask(job, "exit 7") == ""
         assert job.wait() == 7
+
+
+def test_who_has_heard_of_a_new_name_finds_it(home: Node) -> None:
+    with start(home, PYTHON, "-c", JOB, user="om") as job:
+        migrate(home, job, 2)
+        for name in ("first", "second", "third"):
+            assert ask(job, f"__import__('ctypes').CDLL(None).prctl(15, b'{name}')") == "0"
+            assert home.path_of(f"/proc/{job.pid}/comm").read_text() == f"{name}\n"
+
+
+def test_a_file_of_a_new_program_does_not_overtake_its_name(home: Node) -> None:
+    with start(home, PYTHON, "-c", JOB, user="om") as job:
+        migrate(home, job, 2)
+        flag = f"/tmp/flag-{job.pid}"
+        waits = f"print(flush=True), any(iter(lambda: os.path.exists('{flag}'), True))"
+        ask(job, f"{waits}, os.execv('/bin/sh', ['sh', '-c', ': > {flag}.done; read line'])")
+        (shim,) = processes_named(home, "om-home")
+        send_signal(home, shim, signal.SIGSTOP)
+        threading.Timer(1.0, send_signal, (home, shim, signal.SIGCONT)).start()
+        home.path_of(flag).touch()
+        home.wait_for(home.path_of(f"{flag}.done").exists, "the new program's file")
+        assert home.path_of(f"/proc/{job.pid}/cmdline").read_bytes().startswith(b"sh\0-c\0")
 
 
 def test_a_child_shows_a_program_of_the_system_and_keeps_none_of_the_user_busy(home: Node) -> None:

@@ -283,8 +283,10 @@ def test_a_program_that_never_ran_on_the_host_gets_its_input_at_home(lab: Cluste
 
 def test_the_deputy_shows_the_name_of_a_later_program(home: Node) -> None:
     with placed_shell(home) as process:
-        assert ask(process, "echo going; exec sleep 60") == "going"
-        home.wait_for(lambda: Path(f"/proc/{process.host_pid}/comm").read_text() == "sleep\n", "the new name", 20)
+        assert ask(process, "exec bash -c 'echo started; read line'") == "started"
+        assert Path(f"/proc/{process.host_pid}/comm").read_text() == "bash\n"
+        assert Path(f"/proc/{process.host_pid}/cmdline").read_text() == "bash\0-c\0echo started; read line\0"
+        assert process.pid in jobs(home)
 
 
 def test_a_new_program_shows_at_home(home: Node) -> None:
@@ -308,6 +310,13 @@ def test_renice_reaches_the_body(home: Node) -> None:
     with placed_shell(home) as process:
         home.run(["renice", "7", str(process.pid)])
         home.wait_for(lambda: ask(process, "nice") == "7", "the new nice value", 10)
+
+
+def test_a_limit_on_its_cpu_time_brings_it_home(home: Node) -> None:
+    with placed_shell(home) as process:
+        home.run(["prlimit", "--cpu=700:800", "--pid", str(process.pid)], user=USER)
+        home.wait_for(lambda: process.pid not in jobs(home), "the recall")
+        assert ask(process, f"echo $(ulimit -St) $(ulimit -Ht) $({WHERE})") == "700 800 home"
 
 
 def test_a_job_outlives_an_outage_and_both_daemons(lab: Cluster, home: Node) -> None:
