@@ -32,19 +32,19 @@ _delayed: dict[int, asyncio.TimerHandle | None] = {}
 class DeputyThread(Tracee):
     """The main thread of a deputy.  While its exit is delayed, wait(2) does not report its death to a tracer either."""
 
-    _is_stuck = False
-
     def _wait(self, deadline: float) -> int:
         while time.monotonic() < deadline:
             with contextlib.suppress(TimeoutError):
                 return super()._wait(time.monotonic() + _LOOK_S)
             if state_of(self.tid) in "ZX":
                 raise ProcessGone(self.tid)
-        self._is_stuck = True
         return super()._wait(deadline)
 
     def _detach_late(self) -> None:
-        if self._is_stuck or not is_delayed(self.tid):  # otherwise it has been killed, and `allow_exit` reaps it
+        deadline = time.monotonic() + _REAP_TIMEOUT_S
+        while is_delayed(self.tid) and state_of(self.tid) not in "tZX" and time.monotonic() < deadline:
+            time.sleep(_POLL_S)
+        if not (is_delayed(self.tid) and state_of(self.tid) == "Z"):  # otherwise `allow_exit` reaps it
             super()._detach_late()
 
 
@@ -77,14 +77,15 @@ def limit_delay(pid: int) -> None:
 
 
 def allow_exit(pid: int) -> None:
-    """End the delay, if it has one.  It must be dead, or not be traced.  Blocks briefly; never raises."""
+    """End the delay, if it has one.  Blocks briefly; never raises."""
     if not is_delayed(pid):
         return
     if timer := _delayed.pop(pid):
         timer.cancel()
     deadline = time.monotonic() + _REAP_TIMEOUT_S
     with contextlib.suppress(ProcessGone):
-        for tid in sorted(read_threads(pid), key=lambda tid: tid == pid):
+        others = [tid for tid in read_threads(pid) if tid != pid]
+        for tid in [*others, pid] if state_of(pid) == "Z" else others:
             with contextlib.suppress(ChildProcessError):  # this process does not trace it
                 while not os.waitpid(tid, WAIT_ALL | os.WNOHANG)[0] and time.monotonic() < deadline:
                     time.sleep(_POLL_S)

@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable, Iterator
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy, check_is_deputy
-from migrated.deputy.exit_delay import DeputyThread, add_zombie, mark_delayed
-from migrated.probe.maps import read_stat
+from migrated.deputy.exit_delay import DeputyThread, add_zombie, allow_exit, mark_delayed
+from migrated.probe.maps import read_stat, read_status
+from migrated.ptrace.seize import has_foreign_tracer
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
 from omprotocol.errors import MosixError
@@ -36,8 +37,12 @@ def reap_child(pid: int, deputy: Deputy, child: int) -> None:
 
 def delay_exit(deputy: Deputy) -> None:
     """See `migrated.deputy.exit_delay`.  The first call blocks for about a millisecond; never raises."""
-    if not mark_delayed(deputy.pid):
-        _try_in_deputy(deputy.pid, deputy, add_zombie)
+    with contextlib.suppress(ProcessGone):
+        if read_status(deputy.pid)["TracerPid"] == "0":
+            if not mark_delayed(deputy.pid):
+                _try_in_deputy(deputy.pid, deputy, add_zombie)
+        elif has_foreign_tracer(deputy.pid):  # gdb keeps trying to attach to a zombie
+            allow_exit(deputy.pid)
 
 
 def give_foreground(pid: int, deputy: Deputy, number: int, group: int) -> None:

@@ -12,10 +12,12 @@ from pathlib import Path
 import pytest
 
 from migrated.core.errors import DeputyCreationFailed, ProcessGone
+from migrated.core.x86 import Call
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.create import Deputy, make_deputy
+from migrated.deputy.exit_delay import allow_exit
 from migrated.deputy.inject_fd import inject_descriptor
-from migrated.deputy.remote_calls import run_in_deputy
+from migrated.deputy.remote_calls import delay_exit, run_in_deputy
 from migrated.ptrace.freezer import Freezer, hierarchies
 from migrated.ptrace.tracee import Tracee, raw_syscall
 from omprotocol import linux_calls
@@ -372,6 +374,19 @@ def test_a_deputy_can_be_killed(originals: list[Original]) -> None:
     channel.close()
     with pytest.raises(ProcessGone):
         DeputyChannel.open(original.pid, made)
+
+
+def test_a_kill_during_an_injected_call_is_noticed_although_the_exit_is_delayed(originals: list[Original]) -> None:
+    originals.append(original := Original(2))
+    made, channel = original.make_deputy()
+    delay_exit(made)
+    with pytest.raises(ProcessGone):
+        run_in_deputy(made.pid, made, lambda deputy: deputy.call(Call.KILL, made.pid, signal.SIGKILL))
+    assert os.waitpid(made.pid, os.WNOHANG) == (0, 0)
+    _wait_until(lambda: channel.is_hung_up and original.status("Threads") == "2")
+    allow_exit(made.pid)
+    channel.close()
+    assert not os.path.exists(f"/proc/{made.pid}")
 
 
 def test_malformed_messages_are_dropped(originals: list[Original]) -> None:
