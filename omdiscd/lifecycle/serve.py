@@ -19,8 +19,11 @@ def serve(
     settings: DaemonSettings, paths: Paths, reread: Callable[[], DaemonSettings], report: Callable[[str], None]
 ) -> int:
     """Block until the daemon ends, and return the exit status.  `report` gets an error, or "" once it is ready."""
+    has_served = False
 
     def ready() -> None:
+        nonlocal has_served
+        has_served = True
         report("")
         notify_ready()
 
@@ -34,7 +37,7 @@ def serve(
         except (MosixError, OSError) as error:
             text = error.message if isinstance(error, MosixError) else f"Unable to initialize network: {error}"
             report(text)
-            log.error("daemon.failed", extra={"error": text})
+            log.error("daemon.failed", extra={"error": text}, exc_info=has_served)
             return EXIT_FAILED
         except Exception:
             log.exception("daemon.crashed")
