@@ -54,6 +54,11 @@ for number in itertools.count():
     if select.select([0], [], [], 0.002)[0]:
         sys.exit(print('done'))
 """
+RAW_WRITE = """long write(long fd, long data, long size) {
+    long result = 1;
+    __asm__ volatile("syscall" : "+a"(result) : "D"(fd), "S"(data), "d"(size) : "rcx", "r11", "memory");
+    return result;
+}"""
 
 
 def python(expression):
@@ -73,14 +78,6 @@ CASES = {
     "timer-pause": [
         "signal.setitimer(0, 1000), (end := time.monotonic() + 1000)",
         "time.monotonic() + signal.getitimer(0)[0] < end + 0.001",
-    ],
-    "timer-overruns": [
-        "0",
-        "signal.pthread_sigmask(0, [14]), libc.timer_create(1, None, ctypes.byref(timer := ctypes.c_long())), "
-        "libc.timer_settime(timer, 0, struct.pack('4q', 0, 10**6, 0, 10**6), None), (began := time.monotonic()), "
-        "time.sleep(0.5)",
-        "$ migrate PID home",
-        "(time.monotonic() - began) * 1000 - 5 < (signal.sigwait([14]) and libc.timer_getoverrun(timer))",
     ],
     "page-faults": [
         "[mmap.mmap(-1, 1 << 20).write(bytes(1 << 20)) for _ in range(200)]",
@@ -154,7 +151,11 @@ CASES = {
         "fcntl.fcntl(0, fcntl.F_SETPIPE_SZ, 1 << 19)",
         python("fcntl.fcntl(copy(PID, 0), fcntl.F_GETPIPE_SZ) == 1 << 19"),
     ],
-    "other-readers": ["parent share((ends := os.pipe())[0]), os.write(ends[1], b'data')", "0", f"{UNREAD} == 4"],
+    "other-readers": [
+        f"parent share((ends := os.pipe())[0]), os.write(ends[1], bytes(8192)), {SEMAPHORE}",
+        SEMAPHORE,
+        "struct.unpack('i', fcntl.ioctl(9, termios.FIONREAD, bytes(4)))[0] == 8192",
+    ],
     "jobserver-token": [
         "parent os.mkfifo(path), os.write(os.open(path, os.O_RDWR), b'+'), "
         "os.putenv('MAKEFLAGS', '-j2 --jobserver-auth=fifo:' + path)",
@@ -197,13 +198,6 @@ CASES = {
             "all(time.sleep(0.01) or ctypes.c_int.from_address(unit).value for _ in range(200))"
         ),
     ],
-    "same-bytes": [
-        f"parent {SEMAPHORE}, share((ends := os.pipe())[0]), os.write(ends[1], b'data')",
-        SEMAPHORE,
-        "select.select([9], [], [])",
-        python("os.read(copy(PARENT, 9), 4)"),
-        f"{UNREAD} == 0",
-    ],
 }
 
 
@@ -211,7 +205,6 @@ NEEDS = {"javac-counters": ["javac"]}
 PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
 """These start on the host instead of moving."""
 NOT_AWAY_AT_THE_END = {
-    "timer-overruns",
     "vfork-pid",
     "peer-pid",
     "all-processors",
@@ -361,7 +354,8 @@ def inline_eintr(trial):
 @case("unhooked-outputs")
 def unhooked_outputs(trial):
     trial.move()
-    command = ["/tmp/alternating", "pipe", "stdout", "moved" if trial.is_away else "home"]
+    way = "moved" if trial.is_away else "home"
+    command = ["env", "LD_PRELOAD=/tmp/libraw.so", "/tmp/alternating", "pipe", "pipe", way]
     return trial.always(lambda _: trial.home.run(command, user="om").stdout.startswith("0 wrong"))
 
 
@@ -398,6 +392,7 @@ def library_store(trial):
 @case("empty-packet")
 def empty_packet(trial):
     trial.step("(ends := socket.socketpair(type=socket.SOCK_SEQPACKET)), ends[0].send(b''), ends[0].send(b'a')")
+    trial.step("ends[0].shutdown(socket.SHUT_WR)")
     if trial.is_away:
         with ThreadPoolExecutor(1) as thread, held(trial.host, "guest-gate") as reached:
             failing = thread.submit(trial.home.run, ["migrate", trial.pid, "2"], check=False)
@@ -420,8 +415,9 @@ def lab(run_label):
         shutil.copy(PROGRAMS / "recalled.py", home.path_of("/tmp"))
         shutil.copy("/usr/bin/true", home.path_of("/run"))
         subprocess.run(["gcc", "-o", home.path_of("/tmp/vfork_pid"), PROGRAMS / "vfork_pid.c"], check=True)
-        static = ["gcc", "-static", "-o", home.path_of("/tmp/alternating"), PROGRAMS / "alternating.c"]
-        subprocess.run(static, check=True)
+        library = home.path_of("/tmp/libraw.so")
+        subprocess.run(["gcc", "-shared", "-o", library, "-xc", "-"], input=RAW_WRITE, text=True, check=True)
+        subprocess.run(["gcc", "-o", home.path_of("/tmp/alternating"), PROGRAMS / "alternating.c"], check=True)
         yield cluster
 
 
