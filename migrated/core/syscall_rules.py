@@ -34,8 +34,8 @@ OUTPUT_SWITCH: Final = 0x6F4F
 OPEN_FOR_OUTPUT: Final = 0o2000
 """A bit of the mode (S_ISGID) that the guest shim sets in answer to that.  The hooks hide it from the program."""
 INPUT_LOOK: Final = 0x6F50
-"""An ioctl(2) of the hooks, before a call that can find an input empty.  The third argument is the number of read,
-poll, select or epoll_wait, and the next two are its first arguments."""
+"""An ioctl(2) of the hooks, before a call that reads or polls.  The third argument is the number of read, poll, select
+or epoll_wait, and the next two are its first arguments.  For read, the second says whether the call would wait."""
 GUARDED: Final = 0o4000
 """A bit of the mode (S_ISUID) of a pipe whose data stays at home until a process reads it.  The hooks hide it too."""
 GUARDED_READ: Final = 0x6F51

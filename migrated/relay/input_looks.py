@@ -1,8 +1,8 @@
-"""Keeps a body from finding an input empty that has data at home.  Runs in the guest shim; see docs/dev/order.md.
+"""Keeps a body from missing input that was written at home before.  Runs in the guest shim; see docs/dev/order.md.
 
-A *look* is a call that can find an input empty: poll(2) and its relatives, FIONREAD, or a read that does not wait.
-Before each, the hooks check the job's mark (see mfs/protocol/input_doubts.py).  Without the mark they make the ioctl
-INPUT_LOOK, which is held until home has confirmed the inputs.  The hooks repeat it after EINTR, so no wait is long.
+A *look* is a call that reads or polls a pipe or socket.  Before each, the hooks check the job's mark (see
+mfs/protocol/input_doubts.py).  If that is too low they make the ioctl INPUT_LOOK, which is held until home has
+confirmed the inputs.  The hooks repeat it after EINTR, so no wait is long.
 """
 
 import asyncio
@@ -28,10 +28,11 @@ from migrated.relay.messages import Confirmation, ConfirmInput, InputConfirmed, 
 from migrated.relay.needless_calls import NeedlessCalls
 from migrated.relay.output_switches import HoldForRecall
 from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.relay.read_on_demand import AnnouncedInput
 from migrated.wire.message_link import MessageLink
 
-_NO_MARK, _OWN_INPUT_COMPLETE, _ALL_INPUT_COMPLETE = range(3)
-"""The levels of the mark.  At the second, only input that others share is left at home."""
+_NO_MARK, _CONFIRMED, _OWN_INPUT_COMPLETE, _ALL_INPUT_COMPLETE = range(4)
+"""The levels of the mark.  At the second, input is left over; at the third, only input that others share."""
 _HELD_S: Final = 0.05
 """A move waits for the held calls, and home's answer may be queued behind the order for that move."""
 _READ: Final = 0
@@ -68,9 +69,13 @@ class InputLooks(PendingSyscalls):
         self._calls.is_counting = True
         relays.on_input_queued = self._update_mark
 
+    @property
+    def _is_confirmed(self) -> bool:
+        return self._directory >= 0 and not self._asked and self._confirmed_ns == last_doubt_ns(self._directory)
+
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Answer the call, now or later.  Raises ProcessGone."""
-        if call.tid not in self._awaited and self._calls.needs_precaution():
+        if self._is_confirmed and self._calls.needs_precaution():
             self._recall(listener, call, Cause.PRECAUTION, "poll hundreds of times a second while input waits at home")
         else:
             self._begin(listener, partial(self._answer, call), "look")
@@ -107,37 +112,44 @@ class InputLooks(PendingSyscalls):
         self._directory = -1
 
     async def _answer(self, call: InterceptedCall, listener: int) -> None:
-        is_settled = True
+        number, arguments, is_settled = call.integer(2), [*call.words[3:5], 0, 0, 0, 0], True
         try:
-            is_settled = await self._is_settled(call.tid, call.integer(2), [call.words[3], call.words[4], 0, 0, 0, 0])
+            is_settled = await self._is_settled(
+                call.tid, number, arguments, waits=number == _READ and bool(arguments[1])
+            )
         finally:
             answer(listener, call, 0 if is_settled else errno.EINTR)
 
-    async def _is_settled(self, tid: int, number: int, arguments: list[int]) -> bool:
-        """Whether each input that this call will find empty was so at home, at some time since it was first made."""
+    async def _is_settled(self, tid: int, number: int, arguments: list[int], *, waits: bool = False) -> bool:
+        """Whether this call finds what its inputs had at home, at some time since it was first made.
+
+        `waits`: it is a blocking read, which gets input that is left at home in the usual way.
+        """
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, ProcessGone):  # it has been killed
             await self._find_directory(tid)
-            return self._link.is_closed or await self._settle(tid, awaited_files(tid, number, arguments))
+            return self._link.is_closed or await self._settle(tid, awaited_files(tid, number, arguments), waits)
         return True
 
-    async def _settle(self, tid: int, files: set[tuple[int, int]]) -> bool:
-        empty, question = self._empty_among(files), self._awaited.pop(tid, None)
-        is_confirmed = not self._asked and self._confirmed_ns == last_doubt_ns(self._directory)
+    async def _settle(self, tid: int, files: set[tuple[int, int]], waits: bool) -> bool:
+        inputs, question = self._inputs_among(files), self._awaited.pop(tid, None)
+        empty = set() if waits else _empty(inputs)
         is_looped = any(self._relays.by_number[number].spec.is_looped for number in empty)
-        if question is None and empty and (not is_confirmed or is_looped or empty & self._left):
+        if question is None and inputs and (not self._is_confirmed or is_looped or empty & self._left):
             if is_looped and not await self._is_output_written():
                 return False
             question = self._ask(empty)
-        elif not self._asked and (not is_confirmed or now() > self._asked_s + _LEFT_S):
+        elif not self._asked and (not self._is_confirmed or now() > self._asked_s + _LEFT_S):
             self._ask(set())  # only to get the mark back
-        if question is None or not empty:
+        if question is None:
             self._update_mark()
             return True
         if not await _is_set_soon(question.answered):
             self._awaited[tid] = question
             return False
         await asyncio.sleep(0)  # a copy of a shared pipe's data is written in the loop's next turn
-        if is_left := bool(self._empty_among(files) & self._left):  # the job is being moved or recalled
+        if is_left := not waits and bool(
+            _empty(self._inputs_among(files)) & self._left
+        ):  # the job is being moved or recalled
             await asyncio.sleep(_RETRY_S)
         return not is_left
 
@@ -146,15 +158,15 @@ class InputLooks(PendingSyscalls):
         self._relays.outputs.after(is_written.set, is_written.set, Confirmation.RELEASED)
         return await _is_set_soon(is_written)
 
-    def _empty_among(self, files: set[tuple[int, int]]) -> set[int]:
-        """The relays whose input goes to one of these files, and which have none on this host."""
-        empty = set()
+    def _inputs_among(self, files: set[tuple[int, int]]) -> dict[int, AnnouncedInput]:
+        """By relay: the open inputs that go to one of these files.  They have all that fits of what has arrived."""
+        inputs = {}
         for relay in self._relays if files else ():
             if (sink := relay.sink) is not None and not relay.spec.is_terminal:
                 sink.write_queued()
-                if sink.fd >= 0 and (end := relay.awaited(sink)).file in files and not end.is_filled():
-                    empty.add(relay.spec.relay)
-        return empty
+                if sink.fd >= 0 and (end := relay.awaited(sink)).file in files:
+                    inputs[relay.spec.relay] = end
+        return inputs
 
     def _ask(self, empty: set[int]) -> _Question:
         number, self._asked_s = next(self._numbers), now()
@@ -172,7 +184,7 @@ class InputLooks(PendingSyscalls):
             if relay.sink is None or relay.sink.fd < 0 or relay.sink.broken or relay.spec.is_terminal:
                 continue
             if relay.spec.relay in self._left or relay.spec.is_looped or not relay.sink.is_written:
-                level = min(level, _OWN_INPUT_COMPLETE if relay.spec.is_lent or relay.spec.is_shared else _NO_MARK)
+                level = min(level, _OWN_INPUT_COMPLETE if relay.spec.is_lent or relay.spec.is_shared else _CONFIRMED)
         set_mark(self._directory, self._confirmed_ns or last_doubt_ns(self._directory), level)
 
     async def _find_directory(self, tid: int) -> None:
@@ -190,6 +202,10 @@ class InputLooks(PendingSyscalls):
                     self._link.order.input_marks.add(self._link.job, directory)
                 on_error.pop_all()
             self._directory = directory
+
+
+def _empty(inputs: dict[int, AnnouncedInput]) -> set[int]:
+    return {number for number, end in inputs.items() if not end.is_filled()}
 
 
 async def _is_set_soon(event: asyncio.Event) -> bool:

@@ -2,10 +2,10 @@
 
 The reply does not wait for that input, which may itself wait for a directory that the job has locked.  Instead the file
 server puts INPUT_IN_DOUBT before the reply, and the FUSE proxy then removes the job's *mark*.  A job without the mark
-asks its guest shim before it takes an input for empty.
+asks its guest shim before it reads or polls.
 
-The mark is an access time of the job's /proc that is one or two nanoseconds after its modification time.  Only the shim
-sets the former and only the proxy the latter, so a mark that crosses a doubt does not count.
+The mark is an access time of the job's /proc that is up to three nanoseconds after its modification time.  Only the
+shim sets the former and only the proxy the latter, so a mark that crosses a doubt does not count.
 """
 
 import contextlib

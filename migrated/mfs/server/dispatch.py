@@ -123,6 +123,8 @@ class ServedConnection:
         self._reply_at = 0
         """Where the reply to the present request begins in `_view`."""
         self._has_revealed = False
+        self._has_answered = False
+        """Whether `_view` has a reply that can tell of a change at home."""
         self._operations = _OPERATIONS
         self._compilers: CompilerOperations | None = None
         self._idle = None if session.standing_leases is None else IdleFiles(session, session.standing_leases)
@@ -146,8 +148,8 @@ class ServedConnection:
         if self._has_revealed:
             self._amend_dir_leases()
         messages, self._earlier = self._dir_lease_messages() + self._earlier, b""
-        if messages or replies or pushed:
-            messages = self._doubt() + messages
+        if messages or pushed or self._has_answered:
+            messages, self._has_answered = self._doubt() + messages, False
         return memoryview(messages + replies + pushed) if messages or pushed else replies
 
     def _amend_dir_leases(self) -> None:
@@ -191,6 +193,7 @@ class ServedConnection:
             opcode = header.opcode
         changes = opcode == Opcode.WRITE or changes_something(opcode, body)
         is_ordered = compilers is None and opcode not in _NOT_ORDERED
+        self._has_answered |= is_ordered
         if watch is not None and is_ordered and opcode not in ASKS_ATTRIBUTES:
             watch.poll()  # or earlier events would be taken for the request's own, or for newer than its reply
         if changes and self.before_change is not None:

@@ -12,7 +12,7 @@ emulated by the guest shim, which is slower but has the same result.
 
 A call that can block at home too, such as open(2) or flock(2), is repeated only if it would not have blocked.
 The functions that write to a descriptor first announce a change of output; see relay/output_switches.py.
-Those that can find an input empty first make sure that it is; see relay/input_looks.py.
+Those that read or poll first make sure that earlier input has arrived; see relay/input_looks.py.
 """
 
 import ctypes

@@ -27,7 +27,7 @@ enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x54
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000, SOCKET = 0140000, DEVICE = 0020000 };
 enum { READ = 0, WRITE = 1, PWRITE = 18, SENDFILE = 40, PWRITEV2 = 328, RECVFROM = 45, SELECT = 23, EPOLL_WAIT = 232, FIONREAD = 0x541B };
 enum { SPLICE = 275, TEE = 276, VMSPLICE = 278 };
-enum { OWN_INPUT_COMPLETE = 1, ALL_INPUT_COMPLETE = 2 }; /* as in relay/input_looks.py */
+enum { NO_MARK, INPUT_CONFIRMED, OWN_INPUT_COMPLETE, ALL_INPUT_COMPLETE }; /* as in relay/input_looks.py */
 enum { TTY_MAJOR = 5, PTS_MAJOR = 136 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
@@ -373,28 +373,32 @@ static void announce_output(int fd) {
     if (promptly(FCNTL, fd, F_GETFL, 0) & (O_WRONLY | O_RDWR)) promptly(IOCTL, fd, OUTPUT_SWITCH, 0);
 }
 
-/* Waits for the guest shim, unless it has marked the job's input as complete: see relay/input_looks.py. An epoll set has
- * no input that others share. */
-static void announce_look(long number, long first, long second) {
+/* The level of the job's input mark: see relay/input_looks.py. */
+static word input_mark(void) {
     union whole_statx proc;
-    struct registers mark = {STATX, AT_FDCWD, (long)"/proc", AT_STATX_DONT_SYNC, 0, (long)&proc, 0, 0};
-    if (!call(&mark, HOOK_MARK)) {
-        long level = (proc.status.atime - proc.status.mtime) * 1000000000 + proc.status.atime_ns - proc.status.mtime_ns;
-        if (level == ALL_INPUT_COMPLETE || (level == OWN_INPUT_COMPLETE && number == EPOLL_WAIT)) return;
-    }
-    struct registers question = {IOCTL, -1, INPUT_LOOK, number, first, second, 0, 0};
-    while (call(&question, 0) == -EINTR) continue;
+    if (call(&(struct registers){STATX, AT_FDCWD, (long)"/proc", AT_STATX_DONT_SYNC, 0, (long)&proc, 0, 0}, HOOK_MARK)) return NO_MARK;
+    word level = (proc.status.atime - proc.status.mtime) * 1000000000 + proc.status.atime_ns - proc.status.mtime_ns;
+    return level <= ALL_INPUT_COMPLETE ? level : NO_MARK;
 }
 
-/* Before a read or an FIONREAD. Of an ordinary pipe or socket, only one that finds nothing and does not wait is a look. */
+static void await_input(long number, long first, long second) {
+    while (call(&(struct registers){IOCTL, -1, INPUT_LOOK, number, first, second, 0, 0}, 0) == -EINTR) continue;
+}
+
+/* Before a read or an FIONREAD. Input that is left at home matters only if the call finds nothing and does not wait. */
 static void announce_read(long number, int fd, long argument) {
     union whole_statx found;
-    int bytes = 0, never_waits = number == IOCTL || (number == RECVFROM && argument & MSG_DONTWAIT);
     word device = peek(fd, &found), type = found.status.mode & TYPE;
     if (!device || device == table.served || (type != FIFO && type != SOCKET)) return;
-    if (found.status.mode & GUARDED) promptly(IOCTL, fd, GUARDED_READ, number == READ ? argument : 0);
-    else if (!never_waits && !(promptly(FCNTL, fd, F_GETFL, 0) & O_NONBLOCK)) return;
-    else if (!promptly(IOCTL, fd, FIONREAD, (long)&bytes) && !bytes) announce_look(READ, fd, 0);
+    if (found.status.mode & GUARDED) {
+        promptly(IOCTL, fd, GUARDED_READ, number == READ ? argument : 0);
+        return;
+    }
+    word level = input_mark();
+    if (level == ALL_INPUT_COMPLETE) return;
+    int bytes = 0, never_waits = number == IOCTL || (number == RECVFROM && argument & MSG_DONTWAIT);
+    int waits = !never_waits && !(promptly(FCNTL, fd, F_GETFL, 0) & O_NONBLOCK);
+    if (level == NO_MARK || (!waits && !promptly(IOCTL, fd, FIONREAD, (long)&bytes) && !bytes)) await_input(READ, fd, waits);
 }
 
 /* Whether the descriptor writes to a log with a shared offset. The filter does not know the numbers of duplicates. */
@@ -414,8 +418,8 @@ __attribute__((used)) static void before_use(long number, long first, long secon
     if (number == PWRITE && !is_common_log((int)first)) return;
     if (number == PWRITE) promptly(IOCTL, first, SEEK_IN_LOG, 0); /* it returns at home */
     else if (number == WRITE) announce_output(first);
-    else if (number == POLL || number == SELECT || number == EPOLL_WAIT) announce_look(number, first, second);
-    else announce_read(number, first, second);
+    else if (number != POLL && number != SELECT && number != EPOLL_WAIT) announce_read(number, first, second);
+    else if (input_mark() < (number == EPOLL_WAIT ? OWN_INPUT_COMPLETE : ALL_INPUT_COMPLETE)) await_input(number, first, second);
 }
 
 /* A host's kernel knows neither where an append has landed, nor what others have written to a shared standard output. */

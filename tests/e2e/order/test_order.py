@@ -159,6 +159,7 @@ def test_input_is_there_when_the_turn_is_and_has_one_reader(lab, case, expected)
     ("case", "delay"),
     [
         ("file read 100", "home shim"),
+        ("file once 100", "home shim"),  # a blocking read
         ("file epoll 100", "guest shim"),
         ("pipe poll 262144", "home shim"),  # more than the host's pipe holds
         slow("file select 262144", "guest shim"),
@@ -166,7 +167,7 @@ def test_input_is_there_when_the_turn_is_and_has_one_reader(lab, case, expected)
         slow("file read 262144", "FUSE proxy"),
     ],
 )
-def test_a_look_that_does_not_wait_finds_announced_input(lab, case, delay):
+def test_a_look_finds_announced_input(lab, case, delay):
     home = lab.nodes[1]
     command = PYTHON, "-S", "/tmp/order/inputs.py", "overtaken", *case.split()
     with start(home, *command, user="om") as job, DELAYS[delay](home, [lab.nodes[2]]):

@@ -97,6 +97,8 @@ def _is_ready(look):
 
 def _found(look):
     """All that there is by this look."""
+    if look == "once":
+        return os.read(reader, 1 << 20)
     if look == "read":
         return _available()
     return b"".join(os.read(reader, 1 << 20) for _ in iter(lambda: _is_ready(look), False))
@@ -127,8 +129,9 @@ def overtaken(turn, look, block_bytes):
     os.write(ask, b"a")
     for number in range(1, _BLOCKS + 1):
         _hear()
-        time.sleep(0.003)
-        os.write(writer, bytes(size))
+        os.write(writer, b"x")
+        time.sleep(0.03 if look == "once" else 0.003)
+        os.write(writer, bytes(size - 1))
         os.mkdir(name % number) if turn == "file" else os.write(give_turn, b"t")
     _finish(child, _hear(), "incomplete,")
 
