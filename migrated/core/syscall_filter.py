@@ -144,12 +144,10 @@ def watching_offsets(descriptors: Sequence[int], logs: Sequence[int]) -> bytes:
 
 
 @functools.cache
-def watching_unhooked(*, is_anywhere: bool) -> bytes:
-    """Like `watching`, for the calls of `unhooked_calls` that come from OWN_CODE, or else from anywhere."""
-    notify = (_Instruction(_RETURN, NOTIFY),)
-    code = notify if is_anywhere else _if_own_code(notify)
-    at_hook = _if_equal(_ADDRESS_AT, HOOK_PAGE_OFFSET, (_Instruction(_JUMP, len(code)),), _IN_PAGE)
-    then = _unless_injected((*_if_marked(HOOK_MARK, at_hook), *code))
+def watching_unhooked() -> bytes:
+    """Like `watching`, for the calls of `unhooked_calls`, unless the hooks make them for their own purposes."""
+    at_hook = _if_equal(_ADDRESS_AT, HOOK_PAGE_OFFSET, (_Instruction(_JUMP, 1),), _IN_PAGE)
+    then = _unless_injected((*_if_marked(HOOK_MARK, at_hook), _Instruction(_RETURN, NOTIFY)))
     watch = _if_called(unhooked_calls.LOOKS, then)
     for call, commands in unhooked_calls.COMMANDS.items():
         watch += _if_called([call], _if_among(_ARGUMENTS_AT + 8, commands, then))
@@ -197,7 +195,7 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     for number in range(max(TABLE) + 1):
         code = _compile(entries(number)[1], options)
         if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
-            code = (*_if_own_code(_INTERCEPTED), *code)
+            code = (*_intercept_own_code(), *code)
             if number in OPEN_FLAGS:
                 flags_at, flag = _ARGUMENTS_AT + 8 * OPEN_FLAGS[number], _Instruction(_AND, LARGE_FILE)
                 code = (*_if_equal(flags_at, LARGE_FILE, _INTERCEPTED, flag), *code)
@@ -207,11 +205,11 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     return (_Instruction(_LOAD, _NUMBER_AT), *_search(runs))
 
 
-def _if_own_code(then: _Code) -> _Code:
-    """Run the single instruction `then` for a call that comes from OWN_CODE; otherwise fall through."""
+def _intercept_own_code() -> _Code:
+    """Intercept a call that comes from OWN_CODE; otherwise fall through."""
     code = [_Instruction(_LOAD, _ADDRESS_AT + 4)]
     for part in OWN_CODE:
-        code += [_Instruction(_IF_AT_LEAST, part.start, 0, 2), _Instruction(_IF_AT_LEAST, part.stop, 1), *then]
+        code += [_Instruction(_IF_AT_LEAST, part.start, 0, 2), _Instruction(_IF_AT_LEAST, part.stop, 1), *_INTERCEPTED]
     return tuple(code)
 
 

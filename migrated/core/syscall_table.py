@@ -108,7 +108,7 @@ _GETSID: Final = ByArgument(
         (PRIVILEGED_PID,): Recall(Cause.SYSTEM_CALL, "start a program that gains privileges"),
         (NO_EXEC_PID,): Recall(Cause.SYSTEM_CALL, "load code from a noexec mount"),
         (UNHOOKED_PID,): Recall(
-            Cause.SYSTEM_CALL, "start a static PIE or a program with musl, which could not be followed"
+            Cause.SYSTEM_CALL, "start a static PIE or another program whose system calls cannot be followed"
         ),
     },
     _self_or_tree(0),

@@ -1,6 +1,6 @@
 """The calls that act on an output or can find an input empty, for code whose calls no hook precedes.  Pure.
 
-Such a call is intercepted if it comes from OWN_CODE, or in some jails from anywhere.  See relay/unhooked_uses.py.
+They are intercepted in the jail of a tree that has left home with such code.  See relay/unhooked_uses.py.
 """
 
 from collections.abc import Sequence

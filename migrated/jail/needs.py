@@ -19,8 +19,8 @@ class JailNeeds:
     """The same for these ranges of addresses."""
     offset_watch: bytes = b""
     """The result of `watching_offsets`."""
-    has_unhooked_library: bool = False
-    """A process has calls outside OWN_CODE that no hook precedes."""
+    has_unhooked_code: bool = False
+    """A process writes or polls by calls that no hook precedes."""
     log_inodes: frozenset[int] = frozenset()
     """The logs whose offsets other processes use."""
     tracked: dict[str, int] = field(default_factory=dict)
@@ -35,5 +35,4 @@ class JailNeeds:
     @property
     def watches(self) -> bytes:
         """The instructions that precede the jail's filter, besides those for dormant descriptors and memory."""
-        unhooked = watching_unhooked(is_anywhere=self.has_unhooked_library) if self.intercepts_stats else b""
-        return self.offset_watch + unhooked
+        return self.offset_watch + (watching_unhooked() if self.has_unhooked_code else b"")

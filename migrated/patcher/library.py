@@ -38,10 +38,9 @@ def is_shared_library(code: Mapping) -> bool:
 
 
 def has_shared_glibc(mappings: list[Mapping]) -> bool:
-    """Whether the process has that library, and it can be patched."""
-    return any(
-        _LIBRARY.search(one.name) and "musl" not in one.name.rpartition("/")[2] for one in library_code(mappings)
-    )
+    """Whether the process has that library or is about to load it, and it can be patched."""
+    names = (one.name for one in _patchable_code(mappings))
+    return any(_LOADER.search(name) or _MERGED_GLIBC.search(name) for name in names)
 
 
 def library_name(mappings: Iterable[Mapping]) -> str:

@@ -147,9 +147,8 @@ class InputLooks(PendingSyscalls):
             self._awaited[tid] = question
             return False
         await asyncio.sleep(0)  # a copy of a shared pipe's data is written in the loop's next turn
-        if is_left := not waits and bool(
-            _empty(self._inputs_among(files)) & self._left
-        ):  # the job is being moved or recalled
+        is_left = not waits and bool(_empty(self._inputs_among(files)) & self._left)
+        if is_left:  # the job is being moved or recalled
             await asyncio.sleep(_RETRY_S)
         return not is_left
 

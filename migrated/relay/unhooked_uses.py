@@ -11,7 +11,7 @@ from collections.abc import Callable
 from migrated.core import unhooked_calls
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import is_of_hooks, is_own_code
+from migrated.core.syscall_rules import is_of_hooks
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.input_looks import InputLooks
@@ -24,8 +24,6 @@ class UnhookedUses:
 
     def __init__(self, relays: GuestRelays, switches: OutputSwitches, looks: InputLooks, recall: HoldForRecall) -> None:
         self._relays, self._switches, self._looks, self._recall = relays, switches, looks, recall
-        self.is_anywhere = False
-        """Whether the filter intercepts them wherever they come from."""
         self._calls = NeedlessCalls()
         self._calls.is_counting = True
         self.is_running = False
@@ -33,9 +31,7 @@ class UnhookedUses:
 
     def holds(self, listener: int, call: InterceptedCall, go_on: Callable[[], None]) -> bool:
         """Whether this is such a call.  `go_on` is then called when it may run, unless its job is recalled."""
-        if not (self.is_running and (self.is_anywhere or is_own_code(call.address))):
-            return False
-        if is_of_hooks(call.words, call.address):
+        if not self.is_running or is_of_hooks(call.words, call.address):
             return False
         position = unhooked_calls.OUTPUT_POSITIONS.get(call.number)
         polled = unhooked_calls.polled_descriptor(call.number, call.words)

@@ -88,7 +88,7 @@ class ForkBodyMaker(BodyMaker):
                 polls=needs.intercepts_polls,
                 may_fork=order.may_fork,
                 covers=covers,
-                watch=needs.watches,
+                watch=needs.offset_watch,
             )
         finally:
             if needs.job_terminal is not None:

@@ -35,8 +35,8 @@ class GuestIdentity(GuestSide):
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
         arrival.needs.intercepts_stats = True
-        self._watches_libraries = arrival.prepare.section(UnhookedCode).has_unhooked_library
-        arrival.needs.has_unhooked_library = self._watches_libraries
+        self._watches_unhooked = arrival.prepare.section(UnhookedCode).has_unhooked_code
+        arrival.needs.has_unhooked_code = self._watches_unhooked
         arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 
     def _pair(self, home: HomeNumbers) -> None:
@@ -65,7 +65,7 @@ class GuestIdentity(GuestSide):
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
         elif call.number == SET_TID_ADDRESS and self._emulator is not None:
-            ordered = () if self._watches_libraries else self.guest.relays.ordered_links()
+            ordered = () if self._watches_unhooked else self.guest.relays.ordered_links()
             self._programs.take(listener, call, self._identities, ordered, self.guest.adjust_program)
         elif call.number == Call.RT_SIGACTION and self._emulator is not None:
             take_sigaction(self.guest, listener, call)

@@ -15,7 +15,7 @@ from migrated.resources.identity.call_hooks import update_table
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.messages import UnhookedCode
 from migrated.resources.identity.signal_handlers import library_with_interrupting_handler, unprotected
-from migrated.resources.identity.unhooked_programs import has_unhooked_library
+from migrated.resources.identity.unhooked_programs import bypasses_hooks
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
@@ -29,7 +29,7 @@ class HomeIdentity(HomeSide):
     _code = UnhookedCode()
 
     def inject(self, freezer: Freezer) -> None:
-        self._code = UnhookedCode(any(has_unhooked_library(read_layout(pid)) for pid in self.home.pids))
+        self._code = UnhookedCode(any(bypasses_hooks(pid, read_layout(pid)) for pid in self.home.pids))
         if unprotected(self.home.pids):
             library = library_with_interrupting_handler(self.home.pids, freezer)
             freezer.freeze(_FREEZE_TIMEOUT_S)

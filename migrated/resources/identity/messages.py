@@ -19,4 +19,4 @@ class UnhookedCode(Section):
     """See `JailNeeds`."""
 
     carriers = (Prepare,)
-    has_unhooked_library: bool = False
+    has_unhooked_code: bool = False

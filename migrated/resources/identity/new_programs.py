@@ -45,7 +45,7 @@ def hook_new_program(
 ) -> None:
     """Let a call of set_tid_address(2) run, and hook its caller.  `adjust` then gets a new program too.  Blocks.
 
-    `ordered`: the links in /proc of the descriptors that a program with an unhooked library must not have.
+    `ordered`: the links in /proc of the descriptors that a program which bypasses the hooks must not have.
     """
     traced: list[Tracee] = []
     try:

@@ -3,7 +3,7 @@
 A lookup is examined if it comes through the hooks, or from OWN_CODE.  Linux loads a static PIE among the libraries, so
 that needs the hooks.  They do not cover one whose code is not searched, nor one of Go, which bypasses its C library.
 
-Only a shared glibc has hooks before all functions that write or poll.  For the others, see relay/unhooked_uses.py.
+Only a shared glibc has hooks before all functions that write or poll.  For other programs, see relay/unhooked_uses.py.
 Source: elf(5).
 """
 
@@ -46,9 +46,9 @@ class LookupCheck(Check):
         return []
 
 
-def has_unhooked_library(mappings: list[Mapping]) -> bool:
-    """Whether a process writes or polls from outside OWN_CODE without hooks."""
-    return not (has_shared_glibc(mappings) or all(is_own_code(code.start) for code in library_code(mappings)))
+def bypasses_hooks(pid: int, mappings: list[Mapping]) -> bool:
+    """Whether a process writes or polls without hooks.  May read the program's file.  Raises OSError."""
+    return not has_shared_glibc(mappings) or _OF_GO in _section_names(f"/proc/{pid}/exe")
 
 
 def has_any(pid: int, links: Collection[str]) -> bool:

@@ -36,13 +36,13 @@ class GuestPipes(GuestSide):
         self._looks = InputLooks(guest.relays, guest.link, guest.recall)
         self.emulators += self._switches, self._looks
         self._unhooked = UnhookedUses(guest.relays, self._switches, self._looks, guest.recall)
-        guest.relays.holds_unhooked = self._unhooked.holds
         for spec in arrival.prepare.relays:
             if spec.kind == "pipe":
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
 
     def at_barrier(self, arrival: Arrival) -> None:
-        self._unhooked.is_anywhere = arrival.needs.has_unhooked_library
+        if arrival.needs.has_unhooked_code:
+            self.guest.relays.holds_unhooked = self._unhooked.holds
         self.guest.outputs.serve(self.guest.cleanup)
         self.guest.cleanup.callback(self._switches.close)
         self.guest.cleanup.callback(self._looks.close)

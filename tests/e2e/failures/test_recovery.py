@@ -79,7 +79,7 @@ def test_a_job_is_recovered_if_its_host_crashes_before_confirming_the_move(
     rare: FaultLab, is_silent_first: bool
 ) -> None:
     recovered, lost = losses(rare.home)
-    with Chain(rare.home, "unconfirmed", "silent") as chain:
+    with Chain(rare.home, "unconfirmed", "silent", "deaf") as chain:
         with held(rare.host, "guest-running") as reached:
             mover = Mover(rare.home, chain.process, 2)
             shim = reached()
@@ -89,6 +89,7 @@ def test_a_job_is_recovered_if_its_host_crashes_before_confirming_the_move(
             crash(rare.host, [shim])
         assert mover.result().returncode == 0
         chain.until_home()
+        chain.say("heard")
         chain.ends()
     assert losses(rare.home) == (recovered + 1, lost)
 

@@ -106,9 +106,8 @@ def test_two_outputs_in_quick_turns_keep_their_order(lab, alternating, case):
         ("-static", "pipe stdout moved"),
         ("-static-pie", "stdout TCP moved"),
         slow("-static", "unix TCP forked"),
-        slow("-static", "stdout pipe placed"),
+        slow("-static", "stdout pipe placed"),  # it is recalled at its start, and then moved
         slow("-static", "terminal pipe moved"),
-        slow("-static-pie", "stdout pipe placed"),  # it is recalled at its start, and then moved
     ],
 )
 def test_the_outputs_of_a_program_without_hooks_keep_their_order(lab, linking, case):

@@ -3,6 +3,7 @@
 Lines of input, and each SIGRTMIN, become links of the chain; the line "end" ends it with status 7.
 "tree": a new child makes each link.  "large": it has enough memory for pre-copy.
 "light": it sleeps between the links, and otherwise never.
+"deaf": it polls its input only after its first signal.  The first poll on a host needs the guest shim.
 "silent": it prints the chain only at its end.  There it checks its memory and its file.
 """
 
@@ -66,12 +67,13 @@ def end() -> None:
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGRTMIN})
 os.write(1, b"ready\n")
-pending = b""
+pending, is_deaf = b"", "deaf" in sys.argv
 while True:
     link(in_child() if "tree" in sys.argv else compute())
     while signal.sigtimedwait({signal.SIGRTMIN}, 0):
         link("signal")
-    if select.select([0], [], [], 10 * STEP_S if "light" in sys.argv else 0)[0]:
+        is_deaf = False
+    if not is_deaf and select.select([0], [], [], 10 * STEP_S if "light" in sys.argv else 0)[0]:
         *words, pending = (pending + (os.read(0, 4096) or b"end\n")).split(b"\n")
         for word in words:
             end() if word == b"end" else link(word.decode())
