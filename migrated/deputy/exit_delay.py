@@ -24,6 +24,7 @@ _DELAY_MAX_S: Final = scaled(3.0)
 """Longer than a silent host may take; see `migrated.home.fence`."""
 _REAP_TIMEOUT_S: Final = scaled(2.0)
 _LOOK_S, _POLL_S = 0.02, 0.0005
+_LOWEST_PRIORITY: Final = 19
 _CLONE_THREAD: Final = 0x100 | 0x200 | 0x400 | 0x800 | 0x10000  # VM, FS, FILES, SIGHAND, THREAD
 _delayed: dict[int, asyncio.TimerHandle | None] = {}
 """By PID, each with the timer that ends its delay."""
@@ -56,6 +57,7 @@ def is_delayed(pid: int) -> bool:
 def add_zombie(main: Tracee) -> None:
     """Give the prepared deputy the thread that delays its exit.  Raises OSError, ProcessGone, TimeoutError."""
     thread = main.clone(_CLONE_THREAD)
+    os.setpriority(os.PRIO_PROCESS, thread.tid, _LOWEST_PRIORITY)  # getpriority(2) of a user or group counts zombies
     thread.prepare(main.site)
     thread.leave_traced(Call.EXIT, 0)
     main.swallowed += thread.swallowed

@@ -243,6 +243,7 @@ class Program:
         user: str | None = None,
         tree: bool = False,
         large: bool = False,
+        deaf: bool = False,
     ) -> None:
         self.lab = lab
         self.log = lab.home.path_of(f"/tmp/{name}")
@@ -254,6 +255,7 @@ class Program:
             *["quiet"] * quiet,
             *["tree"] * tree,
             *["large"] * large,
+            *["deaf"] * deaf,
         ]
         self.process = lab.home.popen(argv, user=user, stdin=PIPE, stdout=PIPE, directory="/tmp")
         self.mover: Mover | None = None

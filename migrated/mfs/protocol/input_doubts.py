@@ -62,6 +62,11 @@ class InputMarks:
         self._shims_end, self.proxys_end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         self._directories: dict[int, int] = {}
 
+    def close(self) -> None:
+        """Close the channel."""
+        self._shims_end.close()
+        self.proxys_end.close()
+
     def add(self, job: int, directory: int) -> None:
         """In the shim: a doubt is to remove the mark of this directory.  Raises OSError."""
         socket.send_fds(self._shims_end, [_JOB.pack(job)], [directory])

@@ -9,13 +9,15 @@ Source: elf(5).
 
 import contextlib
 import os
+import re
 import struct
 from collections.abc import Collection
 from typing import Final
 
 from migrated.core.reasons.staying import Why
 from migrated.core.syscall_rules import is_own_code
-from migrated.linux.procfs import fdinfo_lines
+from migrated.core.x86 import PAGE_BYTES
+from migrated.linux.procfs import fdinfo_lines, read_memory
 from migrated.patcher.library import has_shared_glibc, library_code
 from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.fds import SET, Descriptor
@@ -29,6 +31,7 @@ _FILE_HEADER: Final = struct.Struct("=40xQ10xH2xH")  # e_shoff, e_shentsize, e_s
 _SECTION: Final = struct.Struct("=24xQQ")  # sh_offset, sh_size
 _NAMES_BYTES_MAX: Final = 1 << 16
 _OF_GO: Final = b".go.buildinfo\0"
+_NOTE_OF_GO: Final = re.compile(rb"\x04\0\0\0....\x04\0\0\0Go\0\0", re.DOTALL)
 
 
 class LookupCheck(Check):
@@ -47,8 +50,16 @@ class LookupCheck(Check):
 
 
 def bypasses_hooks(pid: int, mappings: list[Mapping]) -> bool:
-    """Whether a process writes or polls without hooks.  May read the program's file.  Raises OSError."""
-    return not has_shared_glibc(mappings) or _OF_GO in _section_names(f"/proc/{pid}/exe")
+    """Whether a process writes or polls without hooks.  Raises OSError, ProcessGone.
+
+    It reads only memory: the undo log would count an open of the program's file as a use by another process.
+    """
+    if not has_shared_glibc(mappings):
+        return True
+    code = stat_fields(pid).startcode
+    name = next((one.name for one in mappings if one.start <= code < one.end), None)
+    headers = (one.start for one in mappings if one.name == name and not one.offset)
+    return any(_NOTE_OF_GO.search(read_memory(pid, start, PAGE_BYTES)) for start in headers)
 
 
 def has_any(pid: int, links: Collection[str]) -> bool:

@@ -136,7 +136,7 @@ def test_a_start_that_home_has_given_up_ends_on_the_host(lab: FaultLab) -> None:
 def test_the_loss_of_an_unconfirmed_body_with_effects_is_reported(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     recovered, lost = losses(brief.home)
-    with Program(brief, "unconfirmed") as program:
+    with Program(brief, "unconfirmed", deaf=True) as program:
         with held(lab.host, "guest-running") as reached:
             mover = program.move()
             shim, size = reached(), program.log.stat().st_size

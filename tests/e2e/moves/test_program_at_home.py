@@ -59,13 +59,16 @@ def test_a_file_of_a_new_program_does_not_overtake_its_name(home: Node) -> None:
         migrate(home, job, 2)
         flag = f"/tmp/flag-{job.pid}"
         waits = f"print(flush=True), any(iter(lambda: os.path.exists('{flag}'), True))"
-        ask(job, f"{waits}, os.execv('/bin/sh', ['sh', '-c', ': > {flag}.done; read line'])")
+        # The same file and environment, so that the deputy need not execute it too.
+        environment = "dict(one.split('=', 1) for one in open('/proc/self/environ').read().split('\\0')[:-1])"
+        program = f"['new', '-c', 'open(\"{flag}.done\", \"x\"); input()']"
+        ask(job, f"{waits}, os.execve(sys.executable, {program}, {environment})")
         (shim,) = processes_named(home, "om-home")
         send_signal(home, shim, signal.SIGSTOP)
         threading.Timer(1.0, send_signal, (home, shim, signal.SIGCONT)).start()
         home.path_of(flag).touch()
         home.wait_for(home.path_of(f"{flag}.done").exists, "the new program's file")
-        assert home.path_of(f"/proc/{job.pid}/cmdline").read_bytes().startswith(b"sh\0-c\0")
+        assert home.path_of(f"/proc/{job.pid}/cmdline").read_bytes().startswith(b"new\0-c\0")
 
 
 def test_a_child_shows_a_program_of_the_system_and_keeps_none_of_the_user_busy(home: Node) -> None:

@@ -2,12 +2,13 @@
 
 It appends when asked on its standard input, and also every few milliseconds unless the argument "quiet" follows.  With
 "tree" a child does the work, and the parent relays input, output and exit status.  With "large" it has enough
-memory for pre-copy.
+memory for pre-copy.  With "deaf" it never polls its input, for which it would need its guest shim.
 """
 
 import os
 import select
 import sys
+import time
 
 log = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 quiet = "quiet" in sys.argv
@@ -45,6 +46,9 @@ if "tree" in sys.argv:
     be_parent()
 os.write(1, b"ready\n")
 pending = b""
+while "deaf" in sys.argv:
+    time.sleep(0.004)
+    step()
 while True:
     if not select.select([0], [], [], None if quiet else 0.004)[0]:
         step()

@@ -79,6 +79,7 @@ def run(data: bytes) -> bool:
         return end.reason is not ProxyEndReason.BROKEN
     finally:
         order.sync_points.close()
+        order.input_marks.close()
         for fd in (kernel, order.asked, order.changed, order.tell):
             os.close(fd)
     return True

@@ -27,7 +27,7 @@ from migrated.linux.credentials import Credentials
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.registry import table  # noqa: F401 - defines the messages of all kinds
-from migrated.relay.messages import Data
+from migrated.relay.messages import ConfirmInput, Data, InputConfirmed
 from migrated.relay.termios import read_state
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.identity.identities import describe_home
@@ -80,6 +80,8 @@ class Job:
             while True:
                 if isinstance(message := await self.link.receive(), Data):
                     self.output += message.data
+                elif isinstance(message, ConfirmInput):
+                    self.link.post(InputConfirmed(message.number, []))
                 if isinstance(message, kind):
                     return message
                 assert not isinstance(message, Failed | BodyEnded | RecallWanted), message

@@ -27,7 +27,7 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.linux.clock import uptimes_ns
 from migrated.memory.receive import Memory
 from migrated.probe.same_files import list_files
-from migrated.relay.messages import Data
+from migrated.relay.messages import ConfirmInput, Data, InputConfirmed
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
 from migrated.wire.messages import (
@@ -89,6 +89,8 @@ class Home:
         async with asyncio.timeout(LIMIT_S):
             while not isinstance(message := await self.link.receive(), kind):
                 assert not isinstance(message, Failed | BodyEnded), message
+                if isinstance(message, ConfirmInput):
+                    self.link.post(InputConfirmed(message.number, []))
         return message
 
     async def commit(self) -> None:
