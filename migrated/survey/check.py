@@ -11,6 +11,7 @@ from functools import partial
 
 from migrated.core.call_options import personality_name
 from migrated.core.dormant_memory import DormantMapping
+from migrated.core.errors import ProcessGone
 from migrated.core.login_rights import is_privileged
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
@@ -67,6 +68,13 @@ def survey(pid: int, *, for_move: bool = False, for_save: bool = False) -> Surve
     `for_move`: deputies will remain, so unused descriptors and memory can stay behind.  `for_save`: only the caches
     of nscd can.  Raises ProcessVanished.
     """
+    try:
+        return _survey(pid, for_move=for_move, for_save=for_save)
+    except ProcessGone as gone:
+        raise ProcessVanished(gone.pid) from gone
+
+
+def _survey(pid: int, *, for_move: bool, for_save: bool) -> Survey:
     facts = read_facts(pid)
     if facts.kernel_thread:
         return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
@@ -112,7 +120,7 @@ class _TreeReading:
         self._tables = {key: [one for one in table if one.fd not in self._dormant] for key, table in tables.items()}
         self._own = {pid: _own_reasons(root, self._tables[pid], checks)}
         for member in self._members:
-            with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
+            with contextlib.suppress(ProcessVanished, ProcessGone, KeyError):  # it has ended meanwhile
                 self._own[member.pid] = _own_reasons(member, self._tables[member.pid], checks)
         self._limits = [*limit_reasons({*tables, *self._zombies}, pid), *filter(None, [reserved_reason(self._tables)])]
         if for_move:
@@ -125,7 +133,7 @@ class _TreeReading:
         root, descriptors = self._root, self._tables[self._root.pid]
         found = [Survey(root, descriptors, self._reasons_of(root, left), dormant_memory=left)]
         for member in self._members:
-            with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
+            with contextlib.suppress(ProcessVanished, ProcessGone, KeyError):  # it has ended meanwhile
                 found.append(Survey(member, self._tables[member.pid], self._reasons_of(member, left)))
         reasons = [*found[0].reasons, *tree_reasons(root, self._members)]
         refused = next((one for one in found[1:] if one.reasons), None)

@@ -14,6 +14,7 @@ import struct
 from collections.abc import Collection
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.syscall_rules import is_own_code
 from migrated.core.x86 import PAGE_BYTES
@@ -42,8 +43,11 @@ class LookupCheck(Check):
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         inputs = {entry.key for _, entry in tree[0].relayed if entry.kind != "tty" and entry.access != os.O_WRONLY}
         for one in tree if inputs else ():
-            with as_process_gone(pid := one.facts.pid):
+            pid = one.facts.pid
+            try:
                 polled = [] if has_shared_glibc(read_layout(pid)) else _polled(pid, one.descriptors)
+            except ProcessGone, FileNotFoundError, ProcessLookupError:
+                continue  # it has ended, or has closed the descriptor
             for entry in (entry for entry in polled if entry.key in inputs and entry.access != os.O_WRONLY):
                 return [Why.UNHOOKED_POLL(fd=entry.fd)]
         return []

@@ -14,7 +14,8 @@ from migrated.core.reasons.staying import Why
 from migrated.linux.netlink import messages
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.probe.sockets.unix_diag import UnixSocket, parse_socket, unix_sockets
-from migrated.probe.status import children
+from migrated.probe.status import ProcessVanished, children
+from migrated.resources.identity import unhooked_programs
 from migrated.survey.check import survey
 from migrated.survey.transient_states import may_compare_files
 from tests.support.interpreter import PYTHON
@@ -269,3 +270,39 @@ def test_a_process_that_a_helper_holds_is_told_from_one_in_a_debugger(name: str,
     seize = "import ctypes; libc = ctypes.CDLL(None); libc.prctl(15, b'{}'); assert not libc.ptrace(0x4206, {}, 0, 0)"
     with program("") as pid, program(seize.format(name, pid)):
         assert why.is_among(survey(pid).reasons)
+
+
+def end_before_its_maps_are_read(monkeypatch, victim):
+    read = unhooked_programs.read_layout
+
+    def late_read(pid):
+        if pid == victim:
+            os.kill(pid, 9)
+            eventually(lambda: not os.path.exists(f"/proc/{pid}"), "its parent has waited for it")
+        return read(pid)
+
+    monkeypatch.setattr(unhooked_programs, "read_layout", late_read)
+
+
+REAPS = "import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)\n"
+BY_LOADER = """import subprocess
+child = subprocess.Popen(["/lib64/ld-linux-x86-64.so.2", "/bin/cat"], stdin=-1, stdout=-1)
+os.write(child.stdin.fileno(), b"x"); child.stdout.read(1)"""
+
+
+def test_a_root_that_ends_during_its_survey_has_vanished(monkeypatch):
+    """The balancer expects this error; ProcessGone would end the daemon."""
+    with program(REAPS + BY_LOADER) as parent:
+        (root,) = children(parent)
+        end_before_its_maps_are_read(monkeypatch, root)
+        with pytest.raises(ProcessVanished):
+            survey(root, for_move=True)
+
+
+@pytest.mark.parametrize("start", [FORK, BY_LOADER], ids=["forked", "by the loader"])
+def test_a_child_that_ends_during_the_survey_is_no_reason(monkeypatch, start):
+    with program(REAPS + start) as root:
+        (child,) = children(root)
+        end_before_its_maps_are_read(monkeypatch, child)
+        assert survey(root, for_move=True).reasons == []
+        assert not os.path.exists(f"/proc/{child}")
