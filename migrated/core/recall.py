@@ -48,7 +48,6 @@ class Cause(enum.StrEnum):
     """The process stays away if its deputy can take the lock."""
     DATABASE = "database"
     """The process stays away if no other has the database open."""
-    """Of a placed job only.  It stays away once its deputy shows the name."""
     SHARED_MEMORY = "shared-memory"
     """The name is the label of the dormant memory."""
     NEXT_COMMAND = "next-command"

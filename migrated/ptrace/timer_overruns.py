@@ -1,7 +1,7 @@
 """Carries the overrun count of a periodic POSIX timer whose signal is pending and blocked.
 
-Linux shows that count only to whoever takes the signal, and cannot set it.  But a timer that is armed for a time in
-the past sends its signal at once, and counts the periods since then.  Source: timer_getoverrun(2).
+Linux reports that count only when the signal is dequeued, and no call sets it.  But a timer that is armed for a time
+in the past sends its signal at once, and counts the periods since then.  Source: timer_getoverrun(2).
 """
 
 import contextlib

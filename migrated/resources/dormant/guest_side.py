@@ -156,10 +156,8 @@ def _used_by(call: InterceptedCall, watched: Collection[int]) -> Iterator[int]:
     """Descriptors whose open files the call uses.  Only for those in `watched` is the result complete."""
     if call.number == uses.CLOSE or (call.number == Call.FCNTL and call.integer(1) in (fcntl.F_GETFD, fcntl.F_SETFD)):
         return
-    if (
-        call.number == STATX and not call.integer(3) and is_of_hooks(call.words, call.address)
-    ):  # `peek` of translate.c, as before a close
-        return
+    if call.number == STATX and not call.integer(3) and is_of_hooks(call.words, call.address):
+        return  # `peek` of translate.c, as before a close
     positions = [0] if call.number in (uses.DUP2, uses.DUP3) else uses.BY_ARGUMENT
     yield from (call.integer(position) for position in positions if call.number in uses.BY_ARGUMENT[position])
     if call.number in uses.MAY_USE_ANY:

@@ -48,8 +48,9 @@ class LookupCheck(Check):
                 polled = [] if has_shared_glibc(read_layout(pid)) else _polled(pid, one.descriptors)
             except ProcessGone, FileNotFoundError, ProcessLookupError:
                 continue  # it has ended, or has closed the descriptor
-            for entry in (entry for entry in polled if entry.key in inputs and entry.access != os.O_WRONLY):
-                return [Why.UNHOOKED_POLL(fd=entry.fd)]
+            for entry in polled:
+                if entry.key in inputs and entry.access != os.O_WRONLY:
+                    return [Why.UNHOOKED_POLL(fd=entry.fd)]
         return []
 
 

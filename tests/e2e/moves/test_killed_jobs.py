@@ -1,4 +1,4 @@
-"""Whoever has seen the end of a job that was killed at home can take its locks, ports and files."""
+"""After SIGKILL of a job that is away, its locks, ports and files are free when wait(2) returns."""
 
 import pytest
 
