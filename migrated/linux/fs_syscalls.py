@@ -27,6 +27,8 @@ MNT_DETACH: Final = 2
 UMOUNT_NOFOLLOW: Final = 8
 UTIME_NOW: Final = (1 << 30) - 1
 UTIME_OMIT: Final = (1 << 30) - 2
+KEEP_SIZE: Final = 1
+"""A mode of fallocate(2)."""
 PR_SET_DUMPABLE: Final = 4
 PR_SET_SECUREBITS: Final = 28
 PR_SET_NO_NEW_PRIVS: Final = 38

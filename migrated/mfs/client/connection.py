@@ -42,6 +42,7 @@ from migrated.mfs.protocol.fuse_wire import (
     invalidate_pages,
     reply,
 )
+from migrated.mfs.protocol.growing_files import ACTION, TELL_SIZE, GrowingFiles
 from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.protocol.prefetched_replies import PrefetchCache
@@ -127,7 +128,8 @@ class ProxyConnection:
         self._callers: dict[int, int] = {}
         """The calling thread of each of those that home may refuse with NEEDS_HOME."""
         self._checking: dict[int, bytes] = {}
-        """The header of each that is a GETATTR."""
+        """The header of each that is in TELL_SIZE."""
+        self._growing = GrowingFiles()
         self._send_wants_read = self._recv_wants_write = False
         self._received_at = 0.0
         self._xattrs = XattrCache()
@@ -211,6 +213,8 @@ class ProxyConnection:
         if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
             self._hold(self._held, unique, node_id, HEADER.unpack(request).pid)
             return True
+        if opcode == Opcode.WRITE and self._holds_write(unique, node_id, request, now):
+            return True
         if opcode in _ENDS_COPY and self._copies is not None:
             self._copies.forget(node_id)
         if opcode in _ENDS_COPY and self._cached is not None:
@@ -293,7 +297,7 @@ class ProxyConnection:
 
     def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview, thread: int) -> None:
         """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
-        if opcode == Opcode.GETATTR:
+        if opcode in TELL_SIZE:
             self._checking[unique] = bytes(request[:HEADER_BYTES])
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
@@ -304,6 +308,22 @@ class ProxyConnection:
             held.hold(unique, thread, action_on(stand_in))
         else:  # it is outside the jail, and may be the shim's loop itself
             self._write(error_reply(unique, errno.EREMOTE))
+
+    def _holds_write(self, unique: int, node_id: int, request: memoryview, now: float) -> bool:
+        (thread,) = _CALLER.unpack_from(request)
+        if self._held is None or not thread or self._growing.allows_write(node_id, thread, now):
+            return False
+        self._held.hold(unique, thread, ACTION)
+        return True
+
+    def _holds_size(self, header: bytes, message: memoryview) -> bool:
+        asked = HEADER.unpack(header)
+        node_id = number_in(message) if asked.opcode == Opcode.LOOKUP else asked.nodeid
+        is_allowed = self._growing.allows_reply(asked.opcode, node_id, asked.pid, message, self._received_at)
+        if is_allowed or self._held is None or not asked.pid:
+            return False
+        self._held.hold(asked.unique, asked.pid, ACTION)
+        return True
 
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
         self._mode.acknowledged(node_id, write)
@@ -505,7 +525,9 @@ class ProxyConnection:
         header = self._checking.pop(unique, None)
         if self._mode.takes_reply(unique, message, self._received_at):
             return
-        if header is not None and holds_fifo_open(self._parts, header, message):
+        if header is not None and opcode == Opcode.GETATTR and holds_fifo_open(self._parts, header, message):
+            return
+        if header is not None and self._holds_size(header, message):
             return
         if thread and self._held is not None and _REPLY.unpack_from(message)[1] == -NEEDS_HOME:
             self._held.hold(unique, thread, _RECALLING[opcode] + message[REPLY_HEADER_BYTES:])

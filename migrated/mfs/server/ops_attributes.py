@@ -1,6 +1,7 @@
 """FUSE operations on metadata: attributes, extended attributes and file system statistics."""
 
 import errno
+import fcntl
 import os
 import stat
 import struct
@@ -12,7 +13,6 @@ from migrated.linux.syscalls import raw_statx
 from migrated.mfs.protocol.empty_xattrs import ACL_PREFIX, SELINUX, lacks
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode, SetattrValid
 from migrated.mfs.protocol.fuse_structs import (
-    ATTR_HEAD,
     GETATTR_IN,
     GETXATTR_IN,
     GETXATTR_OUT,
@@ -24,7 +24,10 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
 )
 from migrated.mfs.protocol.fuse_wire import STATX_BTIME, name_at, statx_out
+from migrated.mfs.protocol.growing_files import with_growths
 from migrated.mfs.server.caching.lookup_prefetch import PREFETCH_BUDGET
+from migrated.mfs.server.caching.refresh import note_resize
+from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import FuseOperation, ServerSession
 
 _TIMES: Final = SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW
@@ -34,6 +37,7 @@ _NOW: Final = (0, fs_syscalls.UTIME_NOW)
 _SIGN: Final = 1 << 63
 _V: Final = SetattrValid
 _STATX_BYTES: Final = 256
+_VALIDITY_BYTES: Final = 12
 _BIRTH: Final = struct.Struct("=I76xqI")
 """The mask and the time of birth in struct statx."""
 
@@ -47,6 +51,8 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if node is not None and node.kind == stat.S_IFREG and not node.handles:  # fstat(2) would not be retried
             session.watch.check_name(node)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
+    if file is not None and file.node.growths and _is_read_from_cache(file):
+        answer = with_growths(answer, file.node.growths)
     if node is not None:
         session.track(node)
         if node.kind == stat.S_IFDIR:
@@ -54,8 +60,12 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         elif node.unsure_replies and session.watch is not None and not session.has_no_opens:  # see caching/refresh
             node.is_followed |= file is not None
             session.watch.dropped(node.id)
-            return ATTR_HEAD.pack(0, 0) + answer[ATTR_HEAD.size :]
+            return bytes(_VALIDITY_BYTES) + answer[_VALIDITY_BYTES:]
     return answer
+
+
+def _is_read_from_cache(file: ServedFile) -> bool:
+    return not file.is_direct and fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY
 
 
 def statx(session: ServerSession, header: Header, body: memoryview) -> bytes:
@@ -81,6 +91,7 @@ def setattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
             os.ftruncate(session.files[args.fh].fd, args.size)
         else:
             os.truncate(path, args.size)
+        note_resize(node, args.size)
         if valid & _V.KILL_SUIDGID:
             kill_suidgid(session, path)
     if valid & _TIMES:

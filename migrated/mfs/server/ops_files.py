@@ -54,7 +54,7 @@ from migrated.mfs.protocol.programs_32_bit import Program32Bit, is_32_bit_progra
 from migrated.mfs.protocol.whole_writes import WHOLE_BYTES, may_be_divided
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.caching.data_files import DataFiles
-from migrated.mfs.server.caching.refresh import note_creation, note_write
+from migrated.mfs.server.caching.refresh import note_creation, note_resize, note_write
 from migrated.mfs.server.caching.write_credits import CREDIT_BYTES
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
@@ -486,7 +486,10 @@ def fsync(session: ServerSession, header: Header, body: memoryview) -> bytes:
 
 def fallocate(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = FALLOCATE_IN.unpack(body)
-    fs_syscalls.fallocate(session.file(args.fh).fd, args.mode, args.offset, args.length)
+    file = session.file(args.fh)
+    fs_syscalls.fallocate(file.fd, args.mode, args.offset, args.length)
+    if not args.mode & fs_syscalls.KEEP_SIZE:
+        note_resize(file.node, max(file.node.size_bytes, args.offset + args.length))
     return b""
 
 
@@ -511,7 +514,9 @@ def copy_file_range(session: ServerSession, header: Header, body: memoryview) ->
     size = min(args.length, COPY_MAX_BYTES)
     if target.log is not None:
         raise OSError(errno.EOPNOTSUPP, "the guest's kernel is to read and write instead")
-    return WRITE_OUT.pack(linux_calls.copy_file_range(source.fd, target.fd, size, args.off_in, args.off_out))
+    if copied := linux_calls.copy_file_range(source.fd, target.fd, size, args.off_in, args.off_out):
+        note_resize(target.node, max(target.node.size_bytes, args.off_out + copied))
+    return WRITE_OUT.pack(copied)
 
 
 OPERATIONS: Final[dict[int, FuseOperation]] = {

@@ -52,6 +52,20 @@ while announced := os.read(0, 4096):
         fd = os.close(fd) or os.open("file", 0)
 print(old_ends, short_reads, {IS_AWAY})
 """
+FOLLOWS_TWICE = """
+import os, sys, threading
+fd, size, wrong, use = os.open("file", os.O_RDWR), 0, [], compile(sys.argv[1], "use", "eval")
+def other():
+    while True:
+        eval(use)
+threading.Thread(target=other, daemon=True).start()
+print("ready", flush=True)
+while announced := os.read(0, 4096):
+    size += len(announced)
+    if os.pread(fd, 1, size - 1) != b"x":
+        wrong.append(size)
+print(wrong)
+"""
 
 
 @contextlib.contextmanager
@@ -175,13 +189,41 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
         assert ask(job, "os.write(fd, b'line'), oct(os.fstat(fd).st_mode)") == "(4, '0o100600')"
 
 
-@pytest.mark.parametrize("how", AWAY)
-def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: Node, how: str) -> None:
+def follow(home: Node, how: str, *program: str) -> str:
     launcher = (
         ["mosrun", "-l", "-2"] if how == "placed" else ["mosrun", "-l", "sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
     )
-    command = ["nomig", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", FOLLOWS]
-    assert home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout == "[] [] True\n"
+    command = ["nomig", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", *program]
+    return home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout
+
+
+@pytest.mark.parametrize("how", AWAY)
+def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: Node, how: str) -> None:
+    assert follow(home, how, FOLLOWS) == "[] [] True\n"
+
+
+@pytest.mark.parametrize(
+    ("how", "use"),
+    [
+        ("moved", "os.pread(fd, 1, size)"),
+        ("placed", "os.stat('file')"),
+        ("placed", "os.pwrite(fd, b'x', 0)"),
+        slow("placed", "os.pread(fd, 1, size)"),
+        slow("moved", "os.stat('file')"),
+        slow("moved", "os.pwrite(fd, b'x', 0)"),
+    ],
+)
+def test_so_does_a_job_in_which_another_thread_uses_that_file(home: Node, how: str, use: str) -> None:
+    assert follow(home, how, FOLLOWS_TWICE, use) == "[]\n"
+
+
+@pytest.mark.parametrize("grow", ["os.pwrite(fd, b'x', n)", "os.ftruncate(fd, n)", "os.posix_fallocate(fd, 0, n)"])
+def test_threads_that_make_their_own_file_grow_stay_away(home: Node, grow: str) -> None:
+    with python(home, new_directory(home, "/tmp"), "moved") as job:
+        ask(job, "(fd := os.open('file', os.O_CREAT | os.O_RDWR))")
+        ask(job, "(pool := __import__('concurrent.futures').futures.ThreadPoolExecutor(1))")
+        steps = f"({grow}, pool.submit(os.pread, fd, 1, n - 1).result())[1]"
+        assert ask(job, f"all({steps} for n in range(1, 9999, 500)), {IS_AWAY}") == "(True, True)"
 
 
 def test_a_walk_sets_the_access_times_of_only_the_directories_that_it_lists(home: Node) -> None:

@@ -52,6 +52,12 @@ def note_size(node: Inode, size_bytes: int) -> None:
         node.unsure_replies = max(0, node.unsure_replies - 1)
     else:
         node.unsure_replies, node.has_grown = _UNSURE_REPLIES, size_bytes > node.size_bytes
+        node.growths += node.has_grown
+    node.size_bytes = size_bytes
+
+
+def note_resize(node: Inode, size_bytes: int) -> None:
+    """The job has changed the size without a write, which its kernel knows."""
     node.size_bytes = size_bytes
 
 

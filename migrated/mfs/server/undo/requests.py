@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
+from migrated.linux.fs_syscalls import KEEP_SIZE
 from migrated.mfs.protocol.fuse_constants import WRITE_CACHE, Opcode, SetattrValid
 from migrated.mfs.protocol.fuse_structs import (
     COPY_FILE_RANGE_IN,
@@ -27,7 +28,7 @@ from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession, checked_name
 from migrated.mfs.server.undo.log import Afterwards, UndoLog
 
-_KEEP_SIZE, _NO_REPLACE = 1, 1
+_NO_REPLACE: Final = 1
 _Announce = Callable[[UndoLog, ServerSession, Header, memoryview], Afterwards | None]
 
 
@@ -72,7 +73,7 @@ def _setattr(log: UndoLog, session: ServerSession, header: Header, body: memoryv
 
 def _fallocate(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:
     args = FALLOCATE_IN.unpack(body)
-    return log.change(session.file(args.fh).fd, args.offset, sys.maxsize if args.mode & ~_KEEP_SIZE else 0)
+    return log.change(session.file(args.fh).fd, args.offset, sys.maxsize if args.mode & ~KEEP_SIZE else 0)
 
 
 def _copy(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:

@@ -18,6 +18,7 @@ import sys
 import termios
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 DESCRIPTOR, SECOND_DESCRIPTOR, ROWS = 9, 8, "shared/rows"
@@ -131,6 +132,15 @@ def take_announced_input(_: Path, line: bytes) -> None:
         if not select.select([SECOND_DESCRIPTOR], [], [], 0)[0]:
             _say(f"the announcement of {line!r} has overtaken it")
         rows.write(os.read(SECOND_DESCRIPTOR, len(line)))
+
+
+def read_back_in_threads(_: Path, line: bytes) -> None:
+    """The other workers make the file grow meanwhile."""
+    _add_row(line)
+    with ThreadPoolExecutor(2) as threads:
+        for rows in threads.map(Path.read_bytes, [Path(ROWS)] * 4):
+            if line not in rows or b"\0" in rows:
+                _say(f"a thread has read old rows after {line!r}")
 
 
 def open_terminal() -> None:

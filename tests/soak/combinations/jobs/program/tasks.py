@@ -306,6 +306,7 @@ TASKS = {
     "announced-input": _with_partner(
         partners.take_announced_input, partners.open_announced_input, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
     ),
+    "growing-file": _with_partner(partners.read_back_in_threads, Path(partners.ROWS).touch),
     "typed-input": _at_terminal(partners.have_typed, partners.DESCRIPTOR),
     "dev-tty": _at_terminal(partners.have_typed_by_name),
     "watch-folder": _with_partner(partners.drop_file, partners.watch_folder),
