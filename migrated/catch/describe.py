@@ -15,6 +15,7 @@ from typing import Final
 from migrated.catch.command import read_exec_call
 from migrated.catch.description import JobOwner, ProgramStart
 from migrated.core.call_options import personality_name
+from migrated.core.errors import ProcessGone
 from migrated.core.login_rights import LOGIN_CAPABILITIES, is_privileged
 from migrated.core.processor import native_argument
 from migrated.core.reasons.placing import NotPlaced, StaysHome
@@ -29,14 +30,7 @@ from migrated.probe.job_limits import has_own_limits, limits_of
 from migrated.probe.network_filters import filtered_group
 from migrated.probe.paths import LONG_PATH
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
-from migrated.probe.status import (
-    ProcessVanished,
-    children_of_thread,
-    confining_label,
-    limits_cpu_time,
-    read_rlimits,
-    stat_fields,
-)
+from migrated.probe.status import children_of_thread, confining_label, limits_cpu_time, read_rlimits, stat_fields
 from omprotocol.reason import Reason
 
 DESCRIPTORS_MAX: Final = 64
@@ -88,7 +82,7 @@ def describe(pid: int) -> ProgramStart:
     """Describe the waiting process.  The caller is root.  Raises StaysHome."""
     try:
         return _describe(pid)
-    except ProcessVanished, ProcessLookupError:
+    except ProcessGone, ProcessLookupError:
         raise StaysHome(NotPlaced.START_ENDED()) from None
     except OSError as error:
         raise StaysHome(NotPlaced.START_UNREADABLE(error=error.strerror or str(error))) from None
@@ -97,7 +91,7 @@ def describe(pid: int) -> ProgramStart:
 def _describe(pid: int) -> ProgramStart:
     status, stat = status_fields(pid), stat_fields(pid)
     if "Umask" not in status or stat.state in "ZX":
-        raise ProcessVanished(pid)
+        raise ProcessGone(pid)
     owner = owner_of(status)
     ppid, pgid, sid, tty_device, foreground_pgid = stat.ppid, stat.pgrp, stat.session, stat.tty_nr, stat.tpgid
     check_confinement(pid, status)  # first, because root of a user namespace has capabilities too

@@ -26,7 +26,7 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
 from migrated.linux.procfs import pending_for_process
-from migrated.probe.status import ProcessVanished, read_profile
+from migrated.probe.status import read_profile
 from migrated.ptrace.sandboxes import is_process_confined, origin_of
 from omprotocol import linux_calls
 from omprotocol.reason import Reason
@@ -100,7 +100,7 @@ class HeldProcess:
                 traced.interrupt()
         except PermissionError:
             raise StaysHome(tracer_reason(self.pid)) from None
-        except ProcessGone, ProcessVanished, OSError:
+        except ProcessGone, OSError:
             raise StaysHome(NotPlaced.START_ENDED()) from None
 
         def killed() -> bool | None:

@@ -3,14 +3,14 @@
 All are MosixErrors, with one sentence that names the process, what happened and where the process is now.
 """
 
-from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
+from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 
 
 class ProcessGone(MosixError):
     """The process or thread ended while it was being inspected."""
 
     def __init__(self, pid: int) -> None:
-        super().__init__("no-such-process", f"Process {pid} has ended.", EXIT_NOT_FOUND)
+        super().__init__("no-such-process", f"No such process ({pid}).", 255)
         self.pid = pid
 
 

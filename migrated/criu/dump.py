@@ -19,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.criu import libcriu
 from migrated.criu.aborted_dump import WITHOUT_BREAKPOINTS, interrupted_threads, repeat_lost_stops
 from migrated.criu.error import CriuError, failure, log_tail
@@ -46,7 +47,7 @@ from migrated.linux import syscalls
 from migrated.linux.process_title import set_title
 from migrated.linux.seccomp_notify import is_jail_filter
 from migrated.probe.reserved_memory import reserved_ranges
-from migrated.probe.status import ProcessVanished, descendants, security_label
+from migrated.probe.status import descendants, security_label
 
 DEFAULT_GHOST_LIMIT_BYTES = 256 << 20
 _DIED = {"ret": -1, "errno": 0, "function": "criu_local_dump"}
@@ -202,7 +203,7 @@ def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, objec
 
 def _process_tree(pid: int) -> list[int]:
     """`pid` and its descendants.  Empty if it has exited, which CRIU then reports."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         return [pid, *descendants(pid)]
     return []
 

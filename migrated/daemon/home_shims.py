@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.commit_states import Recovery, State, recovery
+from migrated.core.errors import ProcessGone
 from migrated.core.lease import LeaseTerms, certain_after_s
 from migrated.daemon.cleanup import sweep_away
 from migrated.daemon.daemon_interface import LocalNode, home_spec
@@ -23,7 +24,7 @@ from migrated.home.journal import Journal, Record
 from migrated.home.outcome_query import ask_node
 from migrated.jail.guest_records import Away
 from migrated.linux.spawn import Shims
-from migrated.probe.status import ProcessStatus, ProcessVanished, boot_id, read_facts
+from migrated.probe.status import ProcessStatus, boot_id, read_facts
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import (
     CancelRequest,
@@ -103,7 +104,7 @@ class HomeShims:
 
     def moves(self, pid: int) -> int:
         """Return how often this process has moved since it started."""
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             return self._moves.get((pid, read_facts(pid).start_ticks), 0)
         return 0
 
@@ -160,7 +161,7 @@ class HomeShims:
         async with asyncio.timeout(STATUS_TIMEOUT_S):
             answer = await send_request(self._work_dir(pid), StatusRequest(), ShimStatus)
         if answer is None:
-            raise MosixError("no-such-process", f"No such process ({pid}).", 255)
+            raise ProcessGone(pid)
         return answer.value()
 
     async def wants(self, pid: int, migration_id: str) -> bool:
@@ -276,7 +277,7 @@ class HomeShims:
         Without a shim, the process is left untouched.
         """
         advice = "the process has ended; remove the file"
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             if await self._adopt(pid, read_facts(pid).start_ticks):
                 advice = "the process runs on and can be moved as usual"
             else:

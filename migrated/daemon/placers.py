@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.catch.description import JobOwner
+from migrated.core.errors import ProcessGone
 from migrated.core.lease import LeaseTerms
 from migrated.daemon.daemon_interface import LocalNode, placer_spec
 from migrated.daemon.outdated_shims import is_outdated, unmark
@@ -117,7 +118,7 @@ class Placers:
     async def status(self, pid: int) -> ShimStatus:
         """Return the status of a placed process.  Raises MosixError."""
         if (directory := self._directory_of(pid)) is None:
-            raise MosixError("no-such-process", f"No such process ({pid}).", 255)
+            raise ProcessGone(pid)
         return await self._ask(directory, JobStatusRequest(pid), ShimStatus, _STATUS_TIMEOUT_S)
 
     async def wants(self, migration_id: str) -> bool:

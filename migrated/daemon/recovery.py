@@ -13,12 +13,13 @@ import time
 from pathlib import Path
 
 from migrated.core.commit_states import Recovery, recovery
+from migrated.core.errors import ProcessGone
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
 from migrated.deputy.forked_records import read_forked
 from migrated.deputy.process_lock import LOCK_NAME, ProcessLock
 from migrated.home.journal import Ending, Journal, Record
-from migrated.probe.status import ProcessVanished, boot_id, read_facts
+from migrated.probe.status import boot_id, read_facts
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
 from omprotocol import linux_calls
@@ -110,7 +111,7 @@ def _open_pidfd(pid: int, start_ticks: int, boot: str) -> int | None:
         pidfd = linux_calls.pidfd_open(pid)
     except ProcessLookupError:
         return None
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         facts = read_facts(pid)
         if facts.start_ticks == start_ticks and facts.state not in "ZX":
             return pidfd
@@ -136,7 +137,7 @@ def _release(record: Record) -> None:
 def _is_traced(pid: int) -> bool:
     try:
         return read_facts(pid).tracer_pid != 0
-    except ProcessVanished:
+    except ProcessGone:
         return False
 
 
@@ -144,7 +145,7 @@ def _terminate(record: Record, pidfd: int, ending: Ending) -> str:
     """Make the deputy exit as its body did.  Falls back to SIGKILL if the deputy cannot be reached."""
     try:
         if record.deputy is None or ending == KILLED:
-            raise ProcessVanished(record.pid)
+            raise ProcessGone(record.pid)
         channel = DeputyChannel.open(record.pid, Deputy.from_json(record.deputy))
         try:
             if ending.exited:

@@ -9,11 +9,12 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator, Sequence
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed, of_child
 from migrated.probe.fds import read_descriptors
 from migrated.probe.maps import maps_lines
-from migrated.probe.status import ProcessVanished, descendants, read_facts
+from migrated.probe.status import descendants, read_facts
 from migrated.survey.check import survey
 from omprotocol.errors import MosixError
 from omprotocol.reason import NO_REASON, Reason, as_reason
@@ -38,7 +39,7 @@ def refusal(pid: int, reasons: Sequence[str], exit_status: int, *, is_home: bool
 def _detailed(root: int, reason: Reason) -> Reason:
     """The reason with what /proc tells about it.  Its keyword stays."""
     pid, found = int(reason.details.get("child", root)), NO_REASON
-    with contextlib.suppress(OSError, ProcessVanished):
+    with contextlib.suppress(OSError, ProcessGone):
         if reason.code == Why.DEVICE.code:
             devices = (entry for entry in read_descriptors(pid) if entry.kind == "device")
             found = next((Why.NAMED_DEVICE(path=one.target, fd=one.fd) for one in devices), found)
@@ -74,7 +75,7 @@ def _shared_memory(root: int, pid: int) -> Reason:
 def _sharers(own: dict[tuple[str, str], str], tree: Collection[int]) -> Iterator[tuple[int, str]]:
     """The processes outside `tree` that map one of the files `own`, each with that file's name."""
     for other in (int(name) for name in os.listdir("/proc") if name.isdecimal() and int(name) not in tree):
-        with contextlib.suppress(OSError, ProcessVanished):
+        with contextlib.suppress(OSError, ProcessGone):
             keys = ((line.device, line.inode) for line in maps_lines(other) if line.name)
             if name := next((own[key] for key in keys if key in own), None):
                 yield other, name

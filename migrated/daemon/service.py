@@ -117,7 +117,7 @@ class MigrationService:
         return self._homes.forked(root)
 
     def reasons(self, pid: int) -> list[Reason]:
-        """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
+        """Return the reasons why this process cannot move; empty if it can.  Raises ProcessGone."""
         return reasons_at_home(pid) if self.without_shim([pid]) else []
 
     def without_shim(self, pids: Iterable[int]) -> list[int]:

@@ -32,7 +32,6 @@ from migrated.linux.cgroups import leave_service
 from migrated.linux.process_title import set_title
 from migrated.linux.spawn import IDENTITY, REFUSED
 from migrated.placer import main as placer_main
-from migrated.probe.status import ProcessVanished
 from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import shift_phase
@@ -103,7 +102,7 @@ def _become(name: str, requests: socket.socket, descriptors: list[int]) -> None:
         sys.stdout = os.fdopen(1, "w", closefd=False)
         status = SHIMS[name]()
     except BaseException as error:
-        if not isinstance(error, ProcessLocked | ProcessGone | ProcessVanished):  # ordinary; the daemon logs them
+        if not isinstance(error, ProcessLocked | ProcessGone):  # ordinary; the daemon logs them
             logging.getLogger(__name__).exception("shim.failed", extra={"shim": name})
         if isinstance(error, MosixError):
             print(REFUSED, json.dumps(error.to_wire()), flush=True)

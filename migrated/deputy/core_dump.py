@@ -12,8 +12,9 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.core_pattern import core_pattern
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import read_facts
 
 CORE_DIR_PREFIX = "core-"
 
@@ -32,7 +33,7 @@ def core_directory(run_dir: Path, pid: int, how: str) -> Iterator[str]:
         yield ""
         return
     try:
-        with contextlib.suppress(OSError, ProcessVanished):
+        with contextlib.suppress(OSError, ProcessGone):
             facts = read_facts(pid)
             room.mkdir(mode=0o700, exist_ok=True)
             os.chown(room, facts.uids[3], facts.gids[3])

@@ -4,7 +4,8 @@ import logging
 import os
 from typing import Final
 
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import stat_fields
 from omprotocol.printable_text import printable
 from omprotocol.reason import as_utf8
 
@@ -31,7 +32,7 @@ def _path(pid: int) -> str:
     """The controlling terminal, or "".  It is read anew, since the number of a closed one goes to the next user."""
     try:
         device = stat_fields(pid).tty_nr & 0xFFFFFFFF
-    except ProcessVanished:
+    except ProcessGone:
         return ""
     major, minor = os.major(device), os.minor(device)
     return f"/dev/pts/{minor}" if major == _PTS_MAJOR else f"/dev/char/{major}:{minor}" if device else ""

@@ -4,6 +4,7 @@ import contextlib
 import logging
 import socket
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.guest.dump import GuestDump, SaveSink
 from migrated.guest.migrate_back import GuestCapture
@@ -15,7 +16,6 @@ from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.attachments import Attachments
 from migrated.memory.stream import StreamBroken
 from migrated.probe.progress import Stalled, unless_stalled
-from migrated.probe.status import ProcessVanished
 from migrated.ptrace.parasite_pages import remove_parasites
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
@@ -183,7 +183,7 @@ class GuestDepartures:
     async def _report_failure(self, error: Exception, what: str) -> None:
         """Tell home why the move has failed."""
         pid = self._guest.spec.pid
-        if isinstance(error, ProcessLookupError | ProcessVanished):  # it ran until the freeze
+        if isinstance(error, ProcessLookupError | ProcessGone):  # it ran until the freeze
             error = Stays(Why.ENDING())
         if isinstance(error, Stays):
             what = f"Process #{pid} is unmovable"

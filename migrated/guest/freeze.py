@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.guest.state import GuestState
@@ -10,7 +11,7 @@ from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.interface import TreeJail
 from migrated.linux.clock import now
 from migrated.probe.relatives import waits_in_vfork
-from migrated.probe.status import ProcessVanished, children_or_empty, descendants, read_comm
+from migrated.probe.status import children_or_empty, descendants, read_comm
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.ptrace.vforks import undo_vforks
@@ -141,7 +142,7 @@ def _why_not_now(tree_pids: list[int], body: int, *, with_orphans: bool) -> str:
         return ""
     try:
         left = set(tree_pids) - {body, *descendants(body)}
-    except ProcessVanished:  # the root has just ended
+    except ProcessGone:  # the root has just ended
         if not (left := set(tree_pids) - {body}):
             return Why.ALL_ENDED()
     names = set()

@@ -39,7 +39,7 @@ from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.relatives import is_exiting
 from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.probe.sched_attributes import read_attributes
-from migrated.probe.status import ProcessVanished, children_or_empty, is_32_bit, read_facts, state_of
+from migrated.probe.status import children_or_empty, is_32_bit, read_facts, state_of
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
@@ -192,7 +192,7 @@ async def _until_exits_are_over(guest: GuestState) -> None:
 
 def _why_not_captured(all_pids: list[int], living: list[int]) -> str:
     for pid in set(all_pids) - set(living):
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             if (facts := read_facts(pid)).threads > 1:
                 return Why.NAMED_MAIN_THREAD_ENDED(name=facts.comm)
     if not living:

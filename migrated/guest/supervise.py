@@ -32,7 +32,6 @@ from migrated.jail.messages import (
 from migrated.jail.signal_delivery import pass_signal
 from migrated.linux.clock import now
 from migrated.memory.free_memory import HostMemory
-from migrated.probe.status import ProcessVanished
 from migrated.probe.thread_activity import until_idle
 from migrated.probe.tree_memory import in_place_bytes
 from migrated.resources.interface.guest_side import GuestSide
@@ -130,7 +129,7 @@ class GuestSupervisor:
     async def _leave_when_short_of_memory(self) -> None:
         """Ask for a recall before the kernel would kill a process, and keep the tree frozen until it has left."""
         guest, short_since_s, ask_at_s = self._guest, None, 0.0
-        with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # it has ended
+        with contextlib.suppress(ProcessGone, FileNotFoundError, ProcessLookupError):  # it has ended
             while True:
                 is_short, pause_s = _MEMORY.look(guest.body)
                 if is_short and short_since_s is None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_threads
-from migrated.probe.status import ProcessVanished, children_or_empty, read_schedstat, stat_fields
+from migrated.probe.status import children_or_empty, read_schedstat, stat_fields
 from migrated.probe.tree_memory import estimated_bytes, living_facts
 from migrated.wire.messages import UsageReport
 
@@ -50,7 +50,7 @@ def _ids(pid: int) -> Iterator[int]:
 
 
 def _use(pid: int) -> tuple[float, int]:
-    with contextlib.suppress(ProcessVanished, OSError, ValueError, IndexError):
+    with contextlib.suppress(ProcessGone, OSError, ValueError, IndexError):
         fields = stat_fields(pid)
         return fields.cpu_ticks / _CLOCK_TICKS, fields.rss * _PAGE_BYTES
     return 0.0, 0

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from migrated.core.errors import ProcessGone
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal, take_from_all
 from migrated.deputy.create import Deputy
@@ -26,7 +27,7 @@ from migrated.deputy.remote_calls import delay_exit, reap_child
 from migrated.home.tree_locks import TreeLocks
 from migrated.images.processes import pending_signals, signal_number
 from migrated.linux.poll import readable
-from migrated.probe.status import ProcessVanished, parent_of, read_facts, state_of
+from migrated.probe.status import parent_of, read_facts, state_of
 from migrated.probe.tree import Survey
 from migrated.wire.messages import Message, Signal
 from omprotocol import linux_calls
@@ -180,7 +181,7 @@ class Descendants:
                 one.deputy = records[pid]
                 queued = zip(one.deputy.pending, one.deputy.pending_codes, strict=True)
                 one.pending = PendingFilter(one.signals_in_image, queued)
-                with contextlib.suppress(OSError, ProcessVanished):
+                with contextlib.suppress(OSError, ProcessGone):
                     one.channel = DeputyChannel.open_first(pid, one.deputy)
 
     def watch(
@@ -304,7 +305,7 @@ class Descendants:
 
     def _forward_parents_signals(self, pid: int) -> None:
         """A signal may be for the whole group.  A parent must then have it before it can see its child end."""
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             parent = parent_of(pid)
             if (parent == self._root or parent in self.members) and self._are_one_group(pid, parent):
                 self.forward_signals_of(parent)

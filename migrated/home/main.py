@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.commit_states import State
+from migrated.core.errors import ProcessGone
 from migrated.deputy.process_lock import ProcessLock
 from migrated.home.journal import Journal, Record
 from migrated.home.shim import HomeShim
@@ -20,7 +21,7 @@ from migrated.home.state import HomeSpec, HomeState
 from migrated.linux.process_title import set_title
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syslog import log_to_syslog
-from migrated.probe.status import ProcessVanished, boot_id, read_facts
+from migrated.probe.status import boot_id, read_facts
 from migrated.wire.request_socket import SOCKET_NAME
 from omprotocol import linux_calls
 from omprotocol.paths import Paths
@@ -42,7 +43,7 @@ def main() -> int:
     try:
         pidfd = linux_calls.pidfd_open(spec.pid)
         facts = read_facts(spec.pid)
-    except ProcessLookupError, ProcessVanished:
+    except ProcessLookupError, ProcessGone:
         facts = None
     if facts is None or facts.start_ticks != spec.start_ticks:
         lock.release()  # the process has ended, which the daemon notices too

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.losing import WhyLost
 from migrated.home.fence import JobFence
 from migrated.home.reconnect import dial_again, dial_files
@@ -34,7 +35,7 @@ from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
 from migrated.probe.other_holders import identity
-from migrated.probe.status import ProcessVanished, descendants, state_of
+from migrated.probe.status import descendants, state_of
 from migrated.probe.tree import Survey
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.wire.link import connect
@@ -184,7 +185,7 @@ def _serve_files(
     # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.
     stream.wait_for_bytes()
     pids = [facts.pid]
-    with contextlib.suppress(ProcessVanished):  # the move reports that
+    with contextlib.suppress(ProcessGone):  # the move reports that
         pids += descendants(facts.pid)
     dormant = home.tree.dormant_files
     in_use = [use for pid in pids for use in uses_of(pid) if not (dormant and identity(use.link) in dormant)]

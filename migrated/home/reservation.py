@@ -13,12 +13,12 @@ from typing import Final
 import msgspec
 
 from migrated.core.compatibility import PROTOCOL, clock_obstacle
-from migrated.core.errors import Incompatible
+from migrated.core.errors import Incompatible, ProcessGone
 from migrated.core.hints import Hints
 from migrated.home.state import HomeSpec, HomeState
 from migrated.linux.credentials import account_name
 from migrated.memory.layout import can_be_streamed, is_small
-from migrated.probe.status import ProcessStatus, ProcessVanished, children, descendants, read_facts
+from migrated.probe.status import ProcessStatus, children, descendants, read_facts
 from migrated.probe.tree_memory import used_bytes
 from migrated.ptrace.guard_regions import read_guards
 from migrated.wire.link import connect
@@ -93,7 +93,7 @@ def _users(facts: ProcessStatus) -> list[tuple[int, str]]:
     """Every user id of the process and its descendants, with its name.  May block on the name service."""
     uids = set(facts.uids)
     for pid in descendants(facts.pid):
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             uids.update(read_facts(pid).uids)
     return [(uid, account_name(uid)) for uid in sorted(uids)]
 

@@ -48,7 +48,7 @@ def check_room(home: HomeState, back: Return) -> None:
 
 
 def plan_restore(home: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren) -> TreeRestore:
-    """Plan the restore of a tree in which every process has a deputy.  Raises OSError, ProcessVanished."""
+    """Plan the restore of a tree in which every process has a deputy.  Raises OSError, ProcessGone."""
     deputies, kin = home.deputies | new_children.deputies, back.states[0].kin
     states = sorted(back.states, key=lambda state: state.pid in new_children.deputies)
     inherited = first_holders(states, new_children.deputies)

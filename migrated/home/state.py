@@ -16,6 +16,7 @@ import msgspec
 
 from migrated.core.commit_states import State, recovery
 from migrated.core.compatibility import Profile
+from migrated.core.errors import ProcessGone
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
@@ -51,7 +52,7 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.fence import SOLE_JOB
 from migrated.probe.idle_watch import IdleWatch
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 from migrated.probe.tree import Survey
 from migrated.processors.at_home import HomeTracing
 from migrated.registry.table import RESOURCES
@@ -424,7 +425,7 @@ class HomeState:
 
     def has_new_parent(self) -> bool:
         """Whether the deputy has been reparented since the last call.  Records the new parent."""
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             parent = parent_of(self.pid)
             if parent != self.tree.facts.ppid:
                 self.description.set_parent(parent)

@@ -10,11 +10,12 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.compatibility import PROTOCOL
+from migrated.core.errors import ProcessGone
 from migrated.core.hints import Hints
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.linux import guest_cgroup
 from migrated.linux.records import UnreadableRecord, read_record
-from migrated.probe.status import ProcessVanished, descendants, read_facts
+from migrated.probe.status import descendants, read_facts
 from omprotocol.atomic_file import replace_file
 from omprotocol.certificates import Identity
 
@@ -60,7 +61,7 @@ class GuestRecord(msgspec.Struct, frozen=True):
         """Its processes by their PIDs here, orphans included.  The root may have ended."""
         try:
             return [pid for pid in descendants(self.shim_pid) if guest_cgroup.is_member(pid, self.migration_id)]
-        except ProcessVanished:
+        except ProcessGone:
             return []
 
 
@@ -82,7 +83,7 @@ class _GuestFile(msgspec.Struct):
 def _is_alive(pid: int, start_ticks: int) -> bool:
     try:
         return read_facts(pid).start_ticks == start_ticks
-    except ProcessVanished:
+    except ProcessGone:
         return False
 
 

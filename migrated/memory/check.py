@@ -20,7 +20,6 @@ from migrated.linux.procfs import read_mounts
 from migrated.memory.sharing import multiplying_reason, no_room_reason
 from migrated.probe.maps import SPECIAL, MapsLine, maps_lines, read_vm_flags
 from migrated.probe.shared_memory import is_exclusive, shared_outside
-from migrated.probe.status import ProcessVanished
 from migrated.probe.tree import Survey
 from omprotocol.reason import NO_REASON, Reason
 
@@ -30,16 +29,16 @@ Tracked = Callable[[int], Sequence[Run]]
 
 
 def mapping_reasons(pid: int, pids: set[int], dormant: Container[int] = ()) -> list[Reason]:
-    """Return the refusal reasons, as `cantmove` names them, for the mappings of `pid`.  Raises ProcessVanished.
+    """Return the refusal reasons, as `cantmove` names them, for the mappings of `pid`.  Raises ProcessGone.
 
     `pids` holds the PIDs of its process tree.  `dormant`: the starts of the mappings that stay at home.
     """
     try:
         lines = maps_lines(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
     if not lines:  # it is exiting, and has released its memory
-        raise ProcessVanished(pid)
+        raise ProcessGone(pid)
     reasons = []
     exclusive = []
     for line in (one for one in lines if not one.is_semaphore):  # see resources/pools/semaphores
@@ -67,7 +66,7 @@ def flag_reasons(pids: Iterable[int], tracked: Tracked | None = None) -> list[Re
     """
     reasons = []
     for pid in pids:
-        with contextlib.suppress(ProcessGone, ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             for line, flags, key in read_vm_flags(pid):
                 if WRITE_PROTECTED in flags and (tracked is None or _overlaps(line, tracked(pid))):
                     flags.remove(WRITE_PROTECTED)
@@ -99,7 +98,7 @@ def _is_mounted(pid: int, device: str) -> bool:
     try:
         return bool(major) or any(mount.device == os.makedev(major, minor) for mount in read_mounts(pid))
     except OSError as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
 
 
 def _overlaps(line: MapsLine, runs: Sequence[Run]) -> bool:

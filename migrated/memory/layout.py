@@ -12,7 +12,7 @@ from migrated.memory.pages import extents, is_plain, used_runs
 from migrated.memory.tracking import can_track
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import heap_start, read_flagged, read_layout
-from migrated.probe.status import ProcessStatus, ProcessVanished, is_32_bit, read_facts
+from migrated.probe.status import ProcessStatus, is_32_bit, read_facts
 from migrated.wire.memory_messages import Area, MemoryLayout
 
 NO_RESERVE, HUGE_PAGES = "nr", "hg"
@@ -33,7 +33,7 @@ def inspect_memory(pids: Mapping[int, int]) -> MemoryLayout:
     """Look at a running tree.  `pids`: PID at home -> PID on this machine.  Walks the page tables of a large one."""
     tree: dict[int, ProcessStatus] = {}
     for name, pid in pids.items():
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             tree[name] = read_facts(pid)
     layout = MemoryLayout(can_be_streamed(tree.values()), list(tree), why_not=_obstacle(list(tree.values())))
     if layout.why_not:

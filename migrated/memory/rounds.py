@@ -24,7 +24,7 @@ from migrated.memory.stream import Part, Sent
 from migrated.memory.tracking import Tracker, start_tracking
 from migrated.probe.forked_memory import shares_pages
 from migrated.probe.relatives import waits_in_vfork
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 from migrated.ptrace.seize import Freezable
 from migrated.wire.memory_messages import Area, RoundsStatus
 from omprotocol.timeouts import scaled
@@ -156,7 +156,7 @@ class Precopy:
         for name, process in self._processes.items():
             held, zeros = process.held, process.zeros
             process.held, process.zeros = [], []  # after an error, it is unknown what the tracker has reset
-            with contextlib.suppress(OSError, ProcessVanished):  # it has ended, which the move finds out
+            with contextlib.suppress(OSError, ProcessGone):  # it has ended, which the move finds out
                 written = process.tracker.take()
                 process.held, process.zeros = without(held, written), without(zeros, written)
                 if (parent := parent_of(process.pid)) in pids:

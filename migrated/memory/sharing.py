@@ -18,7 +18,7 @@ from migrated.memory.node_memory import free_bytes
 from migrated.memory.pages import common_runs, extents, is_plain, own_runs
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import read_layout, read_memory_totals, read_status
-from migrated.probe.status import ProcessVanished, children, parent_of
+from migrated.probe.status import children, parent_of
 from omprotocol.reason import NO_REASON, Reason
 
 _TOLERATED_BYTES: Final = 64 << 20
@@ -37,7 +37,7 @@ class Sharing(NamedTuple):
 
 
 def parents_within(pids: Collection[int]) -> dict[int, int]:
-    """The parent of each process whose parent is among `pids`, parents first.  Raises ProcessVanished."""
+    """The parent of each process whose parent is among `pids`, parents first.  Raises ProcessGone."""
     parents = {pid: parent for pid in pids if (parent := parent_of(pid)) in pids}
 
     def depth(pid: int) -> int:
@@ -47,7 +47,7 @@ def parents_within(pids: Collection[int]) -> dict[int, int]:
 
 
 def find_sharing(pages: Mapping[int, Sequence[Run]]) -> Sharing:
-    """Find those of `pages`, by PID, that a child shares with its parent.  Raises OSError, ProcessVanished.
+    """Find those of `pages`, by PID, that a child shares with its parent.  Raises OSError, ProcessGone.
 
     The snapshot has one page per address, so a second page that is shared at the same address is left out.
     """
@@ -65,7 +65,7 @@ def inherited_runs(pid: int) -> list[Run]:
     """The plain pages that a process still shares with its parent, if they are many.  Walks its page tables."""
     if anonymous_bytes(pid) <= _TOLERATED_BYTES:
         return []
-    with contextlib.suppress(OSError, ProcessGone, ProcessVanished):  # one of the two has ended
+    with contextlib.suppress(OSError, ProcessGone):  # one of the two has ended
         totals = read_memory_totals(pid)
         # After MADV_FREE the kernel may take a page away until it is written, so a restore must not skip that write.
         if totals.get("Anonymous", 0) - totals.get("Pss_Anon", 0) > _TOLERATED_BYTES / 2 and not totals.get("LazyFree"):
@@ -84,7 +84,7 @@ def multiplying_reason(pids: Collection[int]) -> Reason:
     while True:
         try:
             added_bytes = _excess_bytes(pids)
-        except ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError:
+        except ProcessGone, FileNotFoundError, ProcessLookupError:
             if len(living := [pid for pid in pids if anonymous_bytes(pid)]) == len(pids):
                 return NO_REASON  # one has just started another program
             pids = living

@@ -36,7 +36,6 @@ from migrated.placer.job_state import JobState, PlacerSite
 from migrated.placer.start import take_resources, until_ready
 from migrated.placer.worker_watch import WorkerWatch
 from migrated.probe.sched_attributes import SchedulerSettings
-from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placed_home import JobStart
 from migrated.wire.messages import Go, Message, UsageReport
 from migrated.wire.placement_messages import StartJob
@@ -157,7 +156,7 @@ class JobAtHome:
         with contextlib.closing(phase):
             try:
                 await phase.begin(self._held, dispatcher)
-            except ProcessGone, ProcessVanished:
+            except ProcessGone:
                 _log.debug("placer.killed_early", extra={"pid": home.pid})
             else:
                 self._phase = phase

@@ -5,13 +5,14 @@ import os
 from typing import Final
 
 from migrated.catch.description import ProgramStart
+from migrated.core.errors import ProcessGone
 from migrated.core.processor import AVX512
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
 from migrated.linux.limits.shortage import check_spare_descriptors
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState
-from migrated.probe.status import ProcessStatus, ProcessVanished
+from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placed_home import refusal_of
@@ -49,7 +50,7 @@ async def take_resources(home: JobState, session: HostSession, profile: ProgramP
         for kind in home.kinds:
             kind.describe(prepare, move)
         check_spare_descriptors()
-    except ProcessVanished, ProcessLookupError:
+    except ProcessGone, ProcessLookupError:
         raise StaysHome(NotPlaced.START_ENDED()) from None
     except OSError as error:
         raise StaysHome(NotPlaced.START_UNREADABLE(error=error.strerror or str(error))) from None

@@ -14,13 +14,14 @@ from pathlib import Path
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
 from migrated.linux.syscalls import CAP_SYS_RESOURCE, has_capability
 from migrated.probe.fd_kinds import DescriptorKind, kind_of
 from migrated.probe.paths import read_path
-from migrated.probe.status import ProcessVanished, read_rlimits
+from migrated.probe.status import read_rlimits
 from omprotocol.reason import NO_REASON, Reason
 
 _OTHER_END = 1 << 30  # pipe inodes are sequential, so no other pipe of the tree is 2**30 away
@@ -86,11 +87,11 @@ class Descriptor(msgspec.Struct, frozen=True):
 
 
 def read_descriptors(pid: int) -> list[Descriptor]:
-    """Every open descriptor of `pid` by number.  Raises ProcessVanished."""
+    """Every open descriptor of `pid` by number.  Raises ProcessGone."""
     try:
         numbers = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
     found = (_describe(pid, number) for number in numbers)
     return [entry for entry in found if entry is not None]
 
@@ -155,13 +156,13 @@ def external_file(fd: int) -> str:
 
 
 def mount_ids(pid: int) -> set[int]:
-    """Mount ids visible in the process's mount namespace.  Raises ProcessVanished."""
+    """Mount ids visible in the process's mount namespace.  Raises ProcessGone."""
     try:
         return read_mount_ids(pid)
     except PermissionError:
         raise
     except OSError as gone:  # includes EINVAL: the process is exiting and has no mounts any more
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
 
 
 def kernel_device(device: int) -> int:

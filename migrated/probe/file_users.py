@@ -7,11 +7,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.linux.procfs import read_mounts
 from migrated.probe.maps import MapsLine, maps_lines
 from migrated.probe.shared_readings import possible_holders, read_once
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 
 FileKey = tuple[int, int]
 """Device and inode."""
@@ -117,7 +118,7 @@ def holders_of(files: Collection[FileKey]) -> set[int]:
 
 def descends_from(pid: int, ancestors: Collection[int]) -> bool:
     """Whether the process is one of `ancestors`, or a descendant of one."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         while pid and pid not in ancestors:
             pid = parent_of(pid)
     return pid in ancestors

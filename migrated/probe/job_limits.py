@@ -11,11 +11,12 @@ import re
 from collections.abc import Collection, Iterator
 from pathlib import PurePath
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.linux.cgroup_limits import JobLimits, swap_bytes
 from migrated.linux.cgroups import Group, groups_of, read_words, subgroups, with_controller
 from migrated.probe.shared_readings import read_once, read_once_per_survey
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 from omprotocol.reason import Reason
 
 _UNLIMITED_BYTES = 1 << 62  # version 1 shows no limit as a number near 2**63
@@ -23,7 +24,7 @@ _OF_A_USER = re.compile(r"/user(-\d+)?\.slice$|/user@\d+\.service$")
 
 
 def limits_of(pid: int) -> JobLimits:
-    """The cgroup limits of process `pid`.  Raises ProcessVanished."""
+    """The cgroup limits of process `pid`.  Raises ProcessGone."""
     return _limits(_groups(pid), groups_of())
 
 
@@ -35,7 +36,7 @@ def own_processor_share() -> float:
 
 
 def has_own_limits(pid: int) -> bool:
-    """Whether a group limits the process that does not hold all jobs of its user.  Raises ProcessVanished."""
+    """Whether a group limits the process that does not hold all jobs of its user.  Raises ProcessGone."""
     groups, own = _groups(pid), groups_of()
     memory, cpu, tasks = (
         [path for path in _path(groups, own, name) if not _OF_A_USER.search(path)] for name in ("memory", "cpu", "pids")
@@ -46,14 +47,14 @@ def has_own_limits(pid: int) -> bool:
 
 
 def limit_reasons(pids: Collection[int], head: int) -> list[Reason]:
-    """Why a tree's limits could not be kept on another node.  Raises ProcessVanished if its root, `head`, has ended."""
+    """Why a tree's limits could not be kept on another node.  Raises ProcessGone if its root, `head`, has ended."""
     own, groups = read_once(groups_of), _groups(head)
     limits = _limits(groups, own).deliberate
     for pid in pids:
         try:
             if pid != head and (theirs := _groups(pid)) != groups and _limits(theirs, own).deliberate != limits:
                 return [Why.CHILD_WITH_OTHER_LIMITS(member=pid)]
-        except ProcessVanished:
+        except ProcessGone:
             continue
     for what, path in _common_limits(groups, own):
         if other := _other_process(path, pids, head):
@@ -62,7 +63,7 @@ def limit_reasons(pids: Collection[int], head: int) -> list[Reason]:
 
 
 def common_limit(pid: int) -> tuple[str, str] | None:
-    """Kind and group of a limit that keeps the children of `pid` from leaving one by one.  Raises ProcessVanished."""
+    """Kind and group of a limit that keeps the children of `pid` from leaving one by one.  Raises ProcessGone."""
     return next(((what, os.path.basename(path)) for what, path in _common_limits(_groups(pid), groups_of())), None)
 
 
@@ -77,7 +78,7 @@ def _groups(pid: int) -> list[Group]:
     try:
         return read_once_per_survey(groups_of, pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
 
 
 def _limits(groups: list[Group], own: list[Group]) -> JobLimits:
@@ -112,7 +113,7 @@ def _is_one_job(path: str) -> bool:
 def _other_process(path: str, tree: Collection[int], root: int) -> int | None:
     """A process in this group that is neither in the tree nor an ancestor of it (such as the waiting shell)."""
     related, ancestor = set(tree), root
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         while ancestor:
             related.add(ancestor := parent_of(ancestor))
     members = (int(word) for group in subgroups(path) for word in read_words(group, "cgroup.procs"))

@@ -4,10 +4,11 @@ import contextlib
 import os
 from collections.abc import Iterator
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.relatives import is_outside
 from migrated.probe.shared_readings import possible_holders
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 
 
 def identity(path: str) -> tuple[int, int]:
@@ -56,7 +57,7 @@ def _parents_first(pids: set[int], wanted: set[str]) -> Iterator[int]:
     """The other processes that may hold one of `wanted`.  A tree shares most with the one that has forked it."""
     parents = set()
     for pid in pids:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             parents.add(parent_of(pid))
     yield from parents - pids
     seen = parents | pids

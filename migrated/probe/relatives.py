@@ -5,19 +5,12 @@ import os
 import signal
 from collections.abc import Collection, Container
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import of_child
 from migrated.linux.libc import libc
 from migrated.probe.shared_readings import possible_holders
-from migrated.probe.status import (
-    ProcessStatus,
-    ProcessVanished,
-    children,
-    parent_of,
-    parent_threads,
-    read_syscall,
-    stat_fields,
-)
+from migrated.probe.status import ProcessStatus, children, parent_of, parent_threads, read_syscall, stat_fields
 from omprotocol.reason import NO_REASON, Reason
 
 _FLAGS, _FORKED_WITHOUT_EXEC = 6, 0x40  # the field of /proc/PID/stat, and PF_FORKNOEXEC
@@ -56,7 +49,7 @@ def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[Reas
 
 def exit_signal_reason(child: int) -> Reason:
     """A refusal reason if the child's exit signal is not SIGCHLD, as its copy's would be; otherwise ""."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         if stat_fields(child).exit_signal != signal.SIGCHLD:
             return Why.CHILD_EXIT_SIGNAL()
     return NO_REASON
@@ -94,7 +87,7 @@ def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
     left = set(groups)
     for pid in possible_holders(_groups_of, left):
         if pid not in tree:
-            with contextlib.suppress(ProcessVanished):
+            with contextlib.suppress(ProcessGone):
                 stat = stat_fields(pid)
                 if stat.state != "Z" or stat.ppid not in tree:
                     left.discard(stat.pgrp)
@@ -112,9 +105,9 @@ def is_outside(pid: int, pids: Container[int]) -> bool:
     """
     try:
         ancestor = parent_of(pid)
-    except ProcessVanished:
+    except ProcessGone:
         return False
-    with contextlib.suppress(ProcessVanished):  # an ancestor has ended, and left it an orphan
+    with contextlib.suppress(ProcessGone):  # an ancestor has ended, and left it an orphan
         while ancestor and ancestor not in pids:
             ancestor = parent_of(ancestor)
     return pid not in pids and ancestor not in pids
@@ -124,7 +117,7 @@ def orphans_among(pids: Collection[int], root: int) -> set[int]:
     """Those of the processes of a jail, other than `root`, whose parents have ended."""
     found = set()
     for pid in set(pids) - {root}:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             if parent_of(pid) not in pids:
                 found.add(pid)
     return found
@@ -132,7 +125,7 @@ def orphans_among(pids: Collection[int], root: int) -> set[int]:
 
 def is_exiting(pid: int) -> bool:
     """Whether the process has begun to exit, but is not a zombie yet.  The freezer does not stop it then."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         fields = stat_fields(pid)
         return fields.state not in "ZX" and bool(fields.flags & _PF_EXITING)
     return False
@@ -143,7 +136,7 @@ def only_waits_for(pid: int, pids: Container[int]) -> bool:
 
     Each waiting process must have one thread and one child.
     """
-    with contextlib.suppress(OSError, ProcessVanished):
+    with contextlib.suppress(OSError, ProcessGone):
         while [read_syscall(f"{pid}/task/{tid}").number for tid in os.listdir(f"/proc/{pid}/task")] in _WAITING:
             if len(found := children(pid)) != 1:
                 break
@@ -153,13 +146,13 @@ def only_waits_for(pid: int, pids: Container[int]) -> bool:
 
 
 def is_forked(pid: int) -> bool:
-    """Whether the process has not called execve(2) since its fork.  Raises ProcessVanished."""
+    """Whether the process has not called execve(2) since its fork.  Raises ProcessGone."""
     return bool(stat_fields(pid).flags & _FORKED_WITHOUT_EXEC)
 
 
 def is_forked_worker(pid: int) -> bool:
     """Whether the process runs its parent's program, and that parent does more than wait for it."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         return is_forked(pid) and not only_waits_for(parent_of(pid), [pid])
     return False
 
@@ -171,7 +164,7 @@ def waits_in_vfork(pid: int) -> bool:
 
 def vforking_threads(pid: int) -> dict[int, int]:
     """The threads of the process that are suspended in vfork(2), each with the PID of its child."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         return {tid: child for child, tid in parent_threads(pid).items() if in_vfork(tid, child)}
     return {}
 

@@ -9,9 +9,10 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.probe.maps import empty_mappings, maps_lines
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import read_facts
 from omprotocol.reason import NO_REASON, Reason
 
 DUMP_LIMIT_BYTES: Final = 128 << 30
@@ -35,7 +36,7 @@ def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) ->
     """A refusal reason if these processes together have too many unused mappings; otherwise ""."""
     processes = []
     for pid in pids:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             processes.append(read_facts(pid))
     used_bytes = sum(facts.memory_bytes for facts in processes)
     allowed_bytes = limit_bytes + 2 * used_bytes

@@ -13,9 +13,10 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.affinity import asked_for
+from migrated.core.errors import ProcessGone
 from migrated.linux import syscalls
 from migrated.linux.procfs import innermost_id, read_proc
-from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
+from migrated.probe.status import is_stop_told, personality_of, stat_fields
 
 _NUMBER_BYTES = 32
 _DEFAULT_SLACK_NS = 50_000
@@ -58,7 +59,7 @@ def read_attributes(pids: Iterable[int], affinities: Mapping[int, list[int]] | N
     available, everywhere = os.sched_getaffinity(0), set(range(os.cpu_count() or 1))
     found = {}
     for pid in pids:
-        with contextlib.suppress(ProcessVanished, OSError, ValueError, StopIteration):
+        with contextlib.suppress(ProcessGone, OSError, ValueError, StopIteration):
             stat = stat_fields(pid)
             for tid in map(int, os.listdir(f"/proc/{pid}/task")):
                 allowed = os.sched_getaffinity(tid)
@@ -73,7 +74,7 @@ def read_attributes(pids: Iterable[int], affinities: Mapping[int, list[int]] | N
 
 
 def attributes_of_thread(tid: int) -> Attributes:
-    """The attributes of one thread as they are here, without its affinity.  Raises OSError, ProcessVanished."""
+    """The attributes of one thread as they are here, without its affinity.  Raises OSError, ProcessGone."""
     slack_ns = int(read_proc(tid, "timerslack_ns", _NUMBER_BYTES))
     return Attributes(
         policy=os.sched_getscheduler(tid),
@@ -93,7 +94,7 @@ def add_process_attributes(pid: int, attributes: Attributes) -> None:
 
 def _arrived_with(tid: int, pid: int, affinities: Mapping[int, list[int]]) -> list[int]:
     """The entry of a thread.  For one that was created here, that of its main thread or its nearest ancestor."""
-    with contextlib.suppress(ProcessVanished, OSError):  # an ancestor has ended just now
+    with contextlib.suppress(ProcessGone, OSError):  # an ancestor has ended just now
         while (own := innermost_id(tid)) not in affinities:
             if own == 1:
                 return []

@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 from contextvars import ContextVar
 from typing import Any, Final
 
-from migrated.probe.status import ProcessVanished
+from migrated.core.errors import ProcessGone
 
 KeysOfProcess = Callable[[int], Iterable[Hashable]]
 
@@ -108,6 +108,6 @@ def _all_pids() -> list[int]:
 
 
 def _keys(keys_of: KeysOfProcess, pid: int) -> frozenset[Hashable]:
-    with contextlib.suppress(OSError, ProcessVanished):  # it has ended
+    with contextlib.suppress(OSError, ProcessGone):  # it has ended
         return frozenset(keys_of(pid))
     return frozenset()

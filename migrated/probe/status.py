@@ -17,11 +17,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.core.login_rights import is_enforcing
 from migrated.core.syscall_table import numbers_of
 from migrated.core.watched_threads import WATCHED
 from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_field, status_fields
-from omprotocol.errors import MosixError
 from omprotocol.known_programs import UNKNOWN, ProgramProfile, profile_of
 from omprotocol.paths import Paths
 from omprotocol.proc_stat import ProcStat
@@ -51,13 +51,6 @@ _INFINITY = (1 << 64) - 1
 _NAMESPACES = ("pid", "mnt", "net", "ipc", "uts", "user")
 WORDS_IN_CALL: Final = 9
 """Words in /proc/TID/syscall of a thread that is in a system call."""
-
-
-class ProcessVanished(MosixError):
-    """The process ended while it was being inspected."""
-
-    def __init__(self, pid: int) -> None:
-        super().__init__("no-such-process", f"No such process ({pid}).", 255)
 
 
 class ProcessStatus(msgspec.Struct, frozen=True):
@@ -158,12 +151,12 @@ class SyscallState(NamedTuple):
 
 
 def read_facts(pid: int) -> ProcessStatus:
-    """Read the facts of `pid`.  Raises ProcessVanished."""
+    """Read the facts of `pid`.  Raises ProcessGone."""
     try:
         fields = read_stat_line(pid)
         status = status_fields(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
     return ProcessStatus(
         pid=pid,
         start_ticks=fields.start_ticks,
@@ -231,12 +224,12 @@ def state_of(pid: int) -> str:
     """The state letter that ps shows for the process; "X" if it is gone."""
     try:
         return stat_fields(pid).state
-    except ProcessVanished:
+    except ProcessGone:
         return "X"
 
 
 def parent_of(pid: int) -> int:
-    """The PID of the process's parent.  Raises ProcessVanished."""
+    """The PID of the process's parent.  Raises ProcessGone."""
     return stat_fields(pid).ppid
 
 
@@ -244,17 +237,17 @@ def is_computing(pid: int) -> bool:
     """Whether the process has a single thread, and that thread is running or runnable."""
     try:
         fields = stat_fields(pid)
-    except ProcessVanished:
+    except ProcessGone:
         return False
     return fields.state == "R" and fields.num_threads == 1
 
 
 def namespaces(pid: int | str) -> dict[str, int]:
-    """Inode numbers of the process's namespaces, by name.  Raises ProcessVanished."""
+    """Inode numbers of the process's namespaces, by name.  Raises ProcessGone."""
     try:
         return {name: os.stat(f"/proc/{pid}/ns/{name}").st_ino for name in _NAMESPACES}
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(int(pid) if str(pid).isdigit() else 0) from gone
+        raise ProcessGone(int(pid) if str(pid).isdigit() else 0) from gone
 
 
 def read_of_threads(pid: int, name: str) -> Iterator[str]:
@@ -276,17 +269,17 @@ def children_of_thread(tid: int) -> list[int]:
 
 
 def children(pid: int) -> list[int]:
-    """PIDs whose parent is `pid` (zombies included), in ascending order.  Raises ProcessVanished."""
+    """PIDs whose parent is `pid` (zombies included), in ascending order.  Raises ProcessGone."""
     return sorted(parent_threads(pid))
 
 
 def parent_threads(pid: int) -> dict[int, int]:
-    """For each child of `pid`, the thread that is its parent.  Raises ProcessVanished."""
+    """For each child of `pid`, the thread that is its parent.  Raises ProcessGone."""
     found: dict[int, int] = {}
     try:
         threads = os.listdir(f"/proc/{pid}/task")
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
     for tid in threads:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread may end, the process goes on
             found |= dict.fromkeys(map(int, read_proc(pid, f"task/{tid}/children").split()), int(tid))
@@ -294,26 +287,26 @@ def parent_threads(pid: int) -> dict[int, int]:
 
 
 def descendants(pid: int) -> list[int]:
-    """Children, their children and so on, zombies included, parents before their children.  Raises ProcessVanished."""
+    """Children, their children and so on, zombies included, parents before their children.  Raises ProcessGone."""
     found = children(pid)
     for each in found:  # grows while it is walked
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             found += children(each)
     return found
 
 
 def layout_of(pid: int) -> tuple[int, ...]:
-    """Addresses of code, stack and arguments, which an exec picks anew and a fork keeps.  Raises ProcessVanished."""
+    """Addresses of code, stack and arguments, which an exec picks anew and a fork keeps.  Raises ProcessGone."""
     fields = stat_fields(pid)
     return fields.startcode, fields.startstack, fields.arg_start
 
 
 def personality_of(pid: int) -> int:
-    """The execution domain and its flags.  Raises ProcessVanished, PermissionError."""
+    """The execution domain and its flags.  Raises ProcessGone, PermissionError."""
     try:
         return int(read_proc(pid, "personality", _LINE_BYTES), 16)
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
 
 
 def is_32_bit(pid: int) -> bool:
@@ -399,14 +392,14 @@ def boot_id() -> str:
 
 
 def stat_fields(pid: int) -> ProcStat:
-    """The fields of /proc/PID/stat.  Raises ProcessVanished.
+    """The fields of /proc/PID/stat.  Raises ProcessGone.
 
     Must stay cheap: shims call it several times a second for as long as a process is away.
     """
     try:
         return read_stat_line(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
 
 
 def _four(text: str) -> tuple[int, int, int, int]:

@@ -19,9 +19,10 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
+from migrated.core.errors import ProcessGone
 from migrated.core.syscall_table import numbers_of
 from migrated.linux.procfs import innermost_id, read_stat_line
-from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
+from migrated.probe.status import SyscallState, read_syscall
 
 Register = Literal["rdi", "rdx", "r10"]
 RESTARTED: Final = 219
@@ -44,7 +45,7 @@ _CODE_BYTES: Final = 48
 _SECOND: Final = 10**9
 _TRIES: Final = 10
 _CLOCK_READINGS: Final = 2
-_UNREADABLE: Final = (OSError, ValueError, IndexError, struct.error, ProcessVanished)
+_UNREADABLE: Final = (OSError, ValueError, IndexError, struct.error, ProcessGone)
 _Clocks = dict[int, int | None]
 """By processor, how far the monotonic clock is ahead of its scheduler clock; None if that cannot be read."""
 
@@ -112,7 +113,7 @@ def read_waits(pids: Iterable[int]) -> list[Wait]:
     found = []
     threads = []
     for pid in pids:
-        with contextlib.suppress(OSError, ProcessVanished):
+        with contextlib.suppress(OSError, ProcessGone):
             for name in os.listdir(f"/proc/{pid}/task"):
                 threads.append((pid, int(name)))
                 with contextlib.suppress(*_UNREADABLE):

@@ -10,19 +10,19 @@ from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.probe.maps import SHARED_ANONYMOUS, read_layout, read_memory_totals
-from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
+from migrated.probe.status import ProcessStatus, descendants, read_facts
 
 _MEMFD: Final = "/memfd:"
 _WITHOUT_FILE: Final = (SHARED_ANONYMOUS, _MEMFD, "/SYSV")
 _BLOCK_BYTES: Final = 512
-_ENDED: Final = (ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError)
+_ENDED: Final = (ProcessGone, FileNotFoundError, ProcessLookupError)
 
 
 def living_facts(pids: Collection[int]) -> list[ProcessStatus]:
     """The facts of those processes that have not ended."""
     found = []
     for pid in pids:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             found.append(read_facts(pid))
     return found
 
@@ -37,7 +37,7 @@ def used_bytes(root: int) -> int:
     """A tree's resident memory, with each page counted once.  Walks the page tables, unless it is a single process."""
     try:
         tree = living_facts([root, *descendants(root)])
-    except ProcessVanished:
+    except ProcessGone:
         return 0
     if len(tree) < 2:
         return sum(one.rss_bytes for one in tree)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from migrated.core.descriptor_uses import EXECS
 from migrated.core.errors import ProcessGone
-from migrated.probe.status import ProcessVanished, syscalls_of_threads
+from migrated.probe.status import syscalls_of_threads
 from migrated.ptrace.freezer import is_freezing
 from migrated.ptrace.seize import release_all
 from migrated.ptrace.short_transfers import repair_threads
@@ -22,7 +22,7 @@ def repeat_call(tid: int, interrupt: Callable[[], None]) -> bool:
         if is_freezing(tid) or any(call.number in EXECS for _, call in syscalls_of_threads(tid)):
             return False
         tracee = Tracee(tid)
-    except ProcessGone, ProcessVanished, PermissionError:
+    except ProcessGone, PermissionError:
         return False
     try:
         with contextlib.suppress(ProcessGone):

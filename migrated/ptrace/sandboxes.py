@@ -65,7 +65,7 @@ def origin_of(pid: int) -> tuple[int, int] | None:
     """The PID and start time of the first process of its user from which a process descends.  None for root's.
 
     Only root can confine a process that lacks no_new_privs.  So all such processes of one origin are confined, or none.
-    Raises OSError, ProcessVanished.
+    Raises OSError, ProcessGone.
     """
     uid, fields = _owner_of(pid), stat_fields(pid)
     while uid and (parent := fields.ppid) and _owner_of(parent) == uid:

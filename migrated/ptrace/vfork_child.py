@@ -45,7 +45,7 @@ def calls_to_repeat(parent_tid: int, child: Tracee, lent: dict[int, str]) -> lis
     Adds to `lent` the child's own files that the new child must inherit: its number for each -> "cwd" or "fd/N".  A
     path might no longer lead to them, and the peers of a FIFO would notice if it were closed in between.
 
-    Raises CannotRepeat, OSError, ProcessGone, ProcessVanished.
+    Raises CannotRepeat, OSError, ProcessGone.
     """
     pid = child.tid
     inherited, own = read_status(parent_tid), read_status(pid)

@@ -33,7 +33,7 @@ from migrated.linux.cpuid import this_processor
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import vforking_threads
-from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
+from migrated.probe.status import SyscallState, read_syscall
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import RESTARTED, Wait
 from migrated.ptrace.scratch import receive_descriptor, scratch_in
@@ -77,7 +77,7 @@ def undo_vforks(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait], 
             repair_threads(pid, tracees, waits)
         for tid, pid in waiting.items():
             for child in tree.get(pid, ()):
-                with contextlib.suppress(CannotRepeat, ProcessGone, ProcessVanished), contextlib.ExitStack() as opened:
+                with contextlib.suppress(CannotRepeat, ProcessGone), contextlib.ExitStack() as opened:
                     if _is_waiting(child.registers()) or not only_waiting:
                         _undo(tid, _arguments(calls[tid], child), child, held, opened)
     finally:

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.libc import libc
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.fds import Descriptor, read_descriptors
-from migrated.probe.status import ProcessVanished
 from migrated.probe.tree import PIPES, Survey
 from omprotocol import linux_calls
 
@@ -49,7 +49,7 @@ def packet_pipes_of(pids: Mapping[int, int]) -> list[PacketPipe]:
     seen: set[str] = set()
     found = []
     for pid, host_pid in pids.items():
-        with contextlib.suppress(ProcessVanished):  # not part of the tree, which is frozen
+        with contextlib.suppress(ProcessGone):  # not part of the tree, which is frozen
             found += _of_process(pid, host_pid, read_descriptors(host_pid), seen)
     return found
 

@@ -9,13 +9,13 @@ import os
 import socket
 from collections.abc import Callable, Iterable
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside
 from migrated.linux.syscalls import copy_descriptor, set_file_user
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.sockets.inet_diag import open_diag
 from migrated.probe.sockets.unix_diag import UnixSocket, unix_sockets
-from migrated.probe.status import ProcessVanished
 
 
 class JailSockets:
@@ -87,7 +87,7 @@ class JailSockets:
 def copy_body_descriptor(is_wanted: Callable[[Descriptor], bool], pids: Iterable[int]) -> int | None:
     """A copy of the first descriptor of these stopped processes that `is_wanted` accepts, or None."""
     for pid in pids:
-        with contextlib.suppress(OSError, ProcessVanished):
+        with contextlib.suppress(OSError, ProcessGone):
             for entry in read_descriptors(pid):
                 if is_wanted(entry):
                     return copy_descriptor(pid, entry.fd)

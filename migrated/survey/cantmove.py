@@ -12,7 +12,7 @@ from omprotocol.reason import Reason
 
 
 def reasons_at_home(pid: int) -> list[Reason]:
-    """Why the process cannot move; empty if it can.  Blocks.  Raises ProcessVanished and OSError."""
+    """Why the process cannot move; empty if it can.  Blocks.  Raises ProcessGone and OSError."""
     found = survey(pid, for_move=True)
     return found.reasons or quick_page_table_reasons(found)
 

@@ -28,7 +28,6 @@ from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.shared_readings import read_once
 from migrated.probe.status import (
     ProcessStatus,
-    ProcessVanished,
     confining_label,
     descendants,
     is_32_bit,
@@ -66,15 +65,8 @@ def survey(pid: int, *, for_move: bool = False, for_save: bool = False) -> Surve
     """Survey `pid` and its descendants.  A descendant's reasons are listed only if the root has none.
 
     `for_move`: deputies will remain, so unused descriptors and memory can stay behind.  `for_save`: only the caches
-    of nscd can.  Raises ProcessVanished.
+    of nscd can.  Raises ProcessGone.
     """
-    try:
-        return _survey(pid, for_move=for_move, for_save=for_save)
-    except ProcessGone as gone:
-        raise ProcessVanished(gone.pid) from gone
-
-
-def _survey(pid: int, *, for_move: bool, for_save: bool) -> Survey:
     facts = read_facts(pid)
     if facts.kernel_thread:
         return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
@@ -110,7 +102,7 @@ class _TreeReading:
         self._members, self._zombies = members, zombies
         tables = {pid: read_descriptors(pid)}
         for member in self._members:
-            with contextlib.suppress(ProcessVanished):
+            with contextlib.suppress(ProcessGone):
                 tables[member.pid] = read_descriptors(member.pid)
         self._checks = checks = [resource.check(set(tables)) for resource in RESOURCES]
         for check in checks:
@@ -120,7 +112,7 @@ class _TreeReading:
         self._tables = {key: [one for one in table if one.fd not in self._dormant] for key, table in tables.items()}
         self._own = {pid: _own_reasons(root, self._tables[pid], checks)}
         for member in self._members:
-            with contextlib.suppress(ProcessVanished, ProcessGone, KeyError):  # it has ended meanwhile
+            with contextlib.suppress(ProcessGone, KeyError):  # it has ended meanwhile
                 self._own[member.pid] = _own_reasons(member, self._tables[member.pid], checks)
         self._limits = [*limit_reasons({*tables, *self._zombies}, pid), *filter(None, [reserved_reason(self._tables)])]
         if for_move:
@@ -129,11 +121,11 @@ class _TreeReading:
                 self._limits += filter(None, [high_descriptor_reason(facts.pid, self._dormant)])
 
     def survey(self, left: tuple[DormantMapping, ...]) -> Survey:
-        """The survey if these mappings stay at home.  Raises ProcessVanished."""
+        """The survey if these mappings stay at home.  Raises ProcessGone."""
         root, descriptors = self._root, self._tables[self._root.pid]
         found = [Survey(root, descriptors, self._reasons_of(root, left), dormant_memory=left)]
         for member in self._members:
-            with contextlib.suppress(ProcessVanished, ProcessGone, KeyError):  # it has ended meanwhile
+            with contextlib.suppress(ProcessGone, KeyError):  # it has ended meanwhile
                 found.append(Survey(member, self._tables[member.pid], self._reasons_of(member, left)))
         reasons = [*found[0].reasons, *tree_reasons(root, self._members)]
         refused = next((one for one in found[1:] if one.reasons), None)
@@ -163,7 +155,7 @@ class _TreeReading:
 
 
 def inherited_reasons(pid: int) -> list[Reason]:
-    """The reasons that also hold for every program that `pid` starts, such as a sandbox.  Raises ProcessVanished."""
+    """The reasons that also hold for every program that `pid` starts, such as a sandbox.  Raises ProcessGone."""
     reasons = [*_class_reasons(read_facts(pid)), *_namespace_reasons(pid)]
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
         reasons += [Why.CPU_LIMIT()] if limits_cpu_time(read_rlimits(pid)) else []
@@ -174,7 +166,7 @@ def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
     """The facts of the living descendants, parents first, and the PIDs of the zombies."""
     living, ended = [], []
     for child in descendants(pid):
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             facts = read_facts(child)
             if facts.state in "ZX" and facts.threads <= 1:
                 ended.append(child)
@@ -259,7 +251,7 @@ def _root_reasons(pid: int) -> list[Reason]:
             return []
         has_more = len(read_mount_ids(pid)) > 1
     except OSError as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
     if has_more or os.path.exists(f"/proc/{pid}/root/dev/null"):
         return [Why.CHANGED_ROOT_WITH_MOUNTS()]
     return [] if syscalls.has_capability(syscalls.CAP_SYS_ADMIN, pid) else [Why.CHANGED_ROOT()]
@@ -274,7 +266,7 @@ def _execution_reasons(pid: int) -> list[Reason]:
         if (personality := personality_of(pid)) & ~_CARRIED_PERSONALITY:
             reasons.append(Why.PERSONALITY(personality=personality_name(personality & ~_CARRIED_PERSONALITY)))
     except FileNotFoundError as gone:
-        raise ProcessVanished(pid) from gone
+        raise ProcessGone(pid) from gone
     except OSError:
         pass  # another user's process that we may not inspect, and so cannot move either
     return reasons

@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.probe.sockets.fds_in_flight import IN_FLIGHT, in_flight_reason
 from migrated.probe.sockets.state import ABOUT_TO_LISTEN, CONNECT_IN_PROGRESS
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.probe.status import stat_fields
 from migrated.probe.tree import Survey
 from migrated.survey.check import survey
 from migrated.survey.root_access import denied_reasons, served_paths
@@ -31,7 +32,7 @@ async def survey_with_retries(pid: int) -> Survey:
     """Like `survey`, but if the process has children or a socket being set up, reasons must persist for a second.
 
     A refused process without children is surveyed twice, since it may have been forking.  This also checks root's
-    access on network file systems, which can block and so is not part of `survey`.  Raises ProcessVanished.
+    access on network file systems, which can block and so is not part of `survey`.  Raises ProcessGone.
     """
     found = survey(pid, for_move=True)
     alone = 0
@@ -86,5 +87,5 @@ def _has_ended(pid: int) -> bool:
     try:
         fields = stat_fields(pid)
         return fields.state in "ZX" and fields.num_threads <= 1  # otherwise only its main thread has ended
-    except ProcessVanished, OSError:
+    except ProcessGone, OSError:
         return True

@@ -5,6 +5,7 @@ import os
 import signal
 from collections.abc import Collection, Iterable
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.core.syscall_table import numbers_of
@@ -16,13 +17,7 @@ from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.sockets.fds_in_flight import in_flight_reason
 from migrated.probe.sockets.finished_connects import is_refused
 from migrated.probe.sockets.state import CONNECT_IN_PROGRESS
-from migrated.probe.status import (
-    ProcessVanished,
-    confining_label,
-    read_facts,
-    stat_fields,
-    syscalls_of_threads,
-)
+from migrated.probe.status import confining_label, read_facts, stat_fields, syscalls_of_threads
 from migrated.registry.table import RESOURCES
 from omprotocol.reason import NO_REASON, Reason
 
@@ -43,7 +38,7 @@ def transient_reason(pids: Iterable[int]) -> Reason:
     """The transient state that prevents a dump now; empty if there is none.  `pids` includes the zombies."""
     living = []
     for pid in pids:
-        with contextlib.suppress(ProcessVanished, IndexError):
+        with contextlib.suppress(ProcessGone, IndexError):
             fields = stat_fields(pid)
             if fields.state == "Z":
                 continue
@@ -68,7 +63,7 @@ def zombie_status_reason(pids: Iterable[int]) -> Reason:
     `migrated.images.zombie_status`).
     """
     for pid in pids:
-        with contextlib.suppress(ProcessVanished, IndexError):
+        with contextlib.suppress(ProcessGone, IndexError):
             fields = stat_fields(pid)
             if fields.state == "Z" and (status := fields.exit_code >> 8) > _STATUS_MAX:
                 return Why.UNREAPED_STATUS(status=status, member=pid)
@@ -82,7 +77,7 @@ def acquired_reason(pids: Collection[int], own_session: int) -> Reason:
     """
     checks = [resource.check(set(pids)) for resource in RESOURCES]
     for pid in pids:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             facts = read_facts(pid)
             if facts.tracer_pid:
                 return Why.TRACED_AWAY(name=facts.comm)

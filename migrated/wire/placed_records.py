@@ -18,8 +18,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from migrated.catch.description import JobOwner
+from migrated.core.errors import ProcessGone
 from migrated.linux.records import UnreadableRecord, read_record
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.probe.status import stat_fields
 from omprotocol.atomic_file import replace_file
 
 PLACERS: Final = "placers"
@@ -51,7 +52,7 @@ class ShimRecord(msgspec.Struct, frozen=True):
         """Whether that shim still runs."""
         try:
             fields = stat_fields(self.shim_pid)
-        except ProcessVanished, OSError:
+        except ProcessGone, OSError:
             return False
         return fields.state not in "ZX" and fields.start_ticks == self.shim_start_ticks
 

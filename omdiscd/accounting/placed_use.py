@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import descendants
 from migrated.probe.tree_memory import used_bytes
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.nodes import ASKED_AT_ONCE
@@ -74,7 +75,7 @@ class PlacedUse:
 def _uses(jobs: Mapping[int, int]) -> list[_Use]:
     uses = []
     for home_pid, pid in jobs.items():
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             tree = [pid, *descendants(pid)]  # parents first, so a child that is reaped meanwhile never counts twice
             cpu_s = sum(cpu_used_s(one, with_children=True) for one in tree)
             uses.append((home_pid, round(cpu_s, 2), used_bytes(pid)))

@@ -18,9 +18,10 @@ from balancer.reasons import NotMoved
 from balancer.runs import is_held_for_system_time
 from balancer.subtrees import MEMBERS_MAX, UNPROVEN_CPU_S, ActiveProcess, Forest, OpenChannels
 from balancer.vetoes import NodeMoment
+from migrated.core.errors import ProcessGone
 from migrated.core.hints import Hints
 from migrated.core.refusals import listed
-from migrated.probe.status import ProcessVanished, layout_of, read_facts, swapped_bytes
+from migrated.probe.status import layout_of, read_facts, swapped_bytes
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import surveys
@@ -433,7 +434,7 @@ def _program(pid: int) -> Hashable | None:
     """A key that changes on exec or PID reuse; None if the process has exited."""
     try:
         return read_facts(pid).start_ticks, layout_of(pid)
-    except ProcessVanished:
+    except ProcessGone:
         return None
 
 

@@ -12,7 +12,8 @@ from pathlib import Path
 from balancer.allowance import NO_USAGE, UNLIMITED, ExcessWatch, GuestUsage, total_of
 from balancer.owner import OwnerWatch
 from balancer.processes import ProcessTable
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import descendants
 from migrated.probe.tree_memory import used_bytes
 from omdiscd.admin.evacuation import MOVES_AT_ONCE
 from omdiscd.admin.interfaces import MigrationControl
@@ -160,6 +161,6 @@ class Lending:
 def _demand_of(guest: int, processes: ProcessTable) -> float:
     try:
         tree = [guest, *descendants(guest)]
-    except ProcessVanished:
+    except ProcessGone:
         return 0.0
     return sum(processes.tracked[pid].demand for pid in tree if pid in processes.tracked)

@@ -7,13 +7,14 @@ import signal
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import status_field
 from migrated.probe.fds import socket_links
 from migrated.probe.job_limits import common_limit
 from migrated.probe.relatives import is_forked
 from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
 from migrated.probe.sockets.unix_diag import unix_sockets
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 from omdiscd.balancing.automatic import Exempt, Selection, exempt_reason
 from omdiscd.balancing.cgroups import read_file
 from omdiscd.balancing.sampling.sampler import Seen
@@ -71,7 +72,7 @@ def exemption(seen: Seen, names: Collection[str], server: str, lists: Selection)
 
 def _is_script(pid: int, command: str) -> bool:
     """Whether a shell runs a script or `-c`, or is a subshell.  With job control, a shell ignores SIGTTOU."""
-    with contextlib.suppress(OSError, ProcessVanished):
+    with contextlib.suppress(OSError, ProcessGone):
         has_job_control = int(status_field(pid, "SigIgn"), 16) >> (signal.SIGTTOU - 1) & 1
         has_operand = any(word and not word.startswith(b"-") for word in arguments_of(pid))
         return not has_job_control and (has_operand or is_forked(pid))
@@ -79,7 +80,7 @@ def _is_script(pid: int, command: str) -> bool:
 
 
 def exemption_of_children(pid: int, lists: Selection) -> str:
-    """Why the programs that the process starts stay at home, whichever they are.  Raises OSError, ProcessVanished."""
+    """Why the programs that the process starts stay at home, whichever they are.  Raises OSError, ProcessGone."""
     if (limit := common_limit(pid)) is not None:
         return Exempt.COMMON_LIMIT(limit=limit[0], group=limit[1])
     stat = ProcStat.read(pid)
@@ -103,7 +104,7 @@ class DesktopClients:
             self._servers = _servers_by_link()
         known = self._servers or {}
         if own := known.keys() & links:
-            with contextlib.suppress(ProcessVanished):
+            with contextlib.suppress(ProcessGone):
                 own.difference_update(socket_links(parent_of(pid)))
         return min((known[link] for link in own), default="")
 

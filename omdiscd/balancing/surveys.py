@@ -7,10 +7,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from balancer.reasons import NotMoved
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.probe.shared_readings import shared_cpu_s
-from migrated.probe.status import ProcessVanished
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.balancing.programs import DesktopClients
 from omdiscd.balancing.sampling.reader_thread import ReaderThread
@@ -84,7 +84,7 @@ class Surveys:
         began_s = time.thread_time() - shared_cpu_s()
         try:
             reasons = self._migration.cantmove(pids[0])
-        except ProcessVanished, OSError:
+        except ProcessGone, OSError:
             reasons = [Why.ENDED()]
         vetoes, servers = tuple(listed([why]) for why in reasons), {pid: desktop.server_of(pid) for pid in pids}
         return SurveyResult(vetoes, servers, valid_s=(time.thread_time() - began_s) / SURVEY_SHARE)

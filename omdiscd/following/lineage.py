@@ -7,7 +7,8 @@ from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
 from balancer.starts.lifetimes import Executable
-from migrated.probe.status import ProcessVanished, layout_of, stat_fields
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import layout_of, stat_fields
 from omdiscd.admin.process_facts import MAX_PARENTS
 from omdiscd.core.command_tally import RunMember
 from omdiscd.io.program_keys import program_label
@@ -45,7 +46,7 @@ class Lineage:
 
     def find(self, pid: int, cpu_s: float = WORKER_S) -> FollowedProcess | None:
         """None if the process is below no followed command, or has ended."""
-        with contextlib.suppress(ProcessVanished, OSError):
+        with contextlib.suppress(ProcessGone, OSError):
             line = [pid]
             while len(line) <= MAX_PARENTS and (parent := self._stat(line[-1]).ppid) > 1:
                 line.append(parent)

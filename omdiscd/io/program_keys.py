@@ -6,8 +6,9 @@ import re
 import zlib
 from collections.abc import Iterable
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import read_proc
-from migrated.probe.status import ProcessVanished, read_facts, stat_fields
+from migrated.probe.status import read_facts, stat_fields
 from omprotocol.job_mark import WIDE_VARIABLE
 from omprotocol.known_programs import SPAWNED_WORKER, profile_of
 
@@ -44,7 +45,7 @@ def arguments_of(pid: int) -> list[bytes]:
 def spawner_arguments(pid: int, arguments: list[bytes]) -> list[bytes]:
     """For a worker that `multiprocessing` or loky has spawned, the arguments of the program it works for; else none."""
     found: list[bytes] = []
-    with contextlib.suppress(ProcessVanished, OSError):
+    with contextlib.suppress(ProcessGone, OSError):
         for _ in range(_SPAWN_DEPTH):
             if not any(map(SPAWNED_WORKER.search, arguments)):
                 break
@@ -101,7 +102,7 @@ def program_of(pid: int) -> str:
     """The `program_key` of a process or a deputy; empty if it has ended."""
     try:
         uid, command = os.stat(f"/proc/{pid}").st_uid, read_facts(pid).comm
-    except ProcessVanished, OSError:
+    except ProcessGone, OSError:
         return ""
     names, arguments = program_names(pid, command), arguments_of(pid)
     return program_key(uid, command, names, arguments, spawner_arguments(pid, arguments)) if names else ""
@@ -112,7 +113,7 @@ def siblings_key(pid: int) -> str:
 
     A launcher may start each through `sh -c` or `timeout`.  The separate jobs of a shell or a server are no siblings.
     """
-    with contextlib.suppress(ProcessVanished, OSError):  # it or its launcher has ended
+    with contextlib.suppress(ProcessGone, OSError):  # it or its launcher has ended
         uid, names = os.stat(f"/proc/{pid}").st_uid, sorted(program_names(pid, read_facts(pid).comm))
         for _ in range(_WRAPPERS_MAX + 1):
             stat = stat_fields(pid)

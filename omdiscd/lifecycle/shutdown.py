@@ -12,9 +12,10 @@ import sys
 import threading
 import time
 
+from migrated.core.errors import ProcessGone
 from migrated.jail.guest_records import GuestRecord, known_guests
 from migrated.jail.placed_processes import placed_guests
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import read_facts
 from omdiscd.io.sd_notify import extend_timeout
 from omdiscd.lifecycle import after_stop
 from omprotocol import control
@@ -133,6 +134,6 @@ def _copying_s(guests: list[GuestRecord]) -> float:
     """How long the guests' memory may take to copy over a slow network."""
     total_bytes = 0
     for guest in guests:
-        with contextlib.suppress(ProcessVanished):  # it is arriving, or has just left
+        with contextlib.suppress(ProcessGone):  # it is arriving, or has just left
             total_bytes += read_facts(guest.host_pid).memory_bytes
     return min(total_bytes / _SLOWEST_BYTES_PER_S, _LONGEST_COPY_S)

@@ -6,7 +6,8 @@ from typing import Any
 
 import msgspec
 
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import read_facts
 from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import MosixError
 
@@ -31,7 +32,7 @@ class Attempt(msgspec.Struct, frozen=True):
     def begin(cls, pid: int, origin: int, target: int, by_balancer: bool) -> Attempt:
         """Read user and command now: the process may have ended when the move is over."""
         attempt = cls(pid, origin, target, "balancer" if by_balancer else "request")
-        with contextlib.suppress(ProcessVanished):  # the move will say so
+        with contextlib.suppress(ProcessGone):  # the move will say so
             facts = read_facts(pid)
             by = "doctor" if facts.comm == DOCTOR_PROCESS and not by_balancer else attempt.by
             attempt = msgspec.structs.replace(attempt, uid=facts.uid, command=facts.comm, by=by)

@@ -11,7 +11,8 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from migrated.probe.status import ProcessVanished, boot_id, read_facts
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import boot_id, read_facts
 from omprotocol.atomic_file import replace_file, sync_path
 from omprotocol.checkpoint_list import PROBLEM_MAX
 from omprotocol.errors import MosixError
@@ -56,7 +57,7 @@ class ListedJob(SaverNote, kw_only=True, frozen=True):
         """Whether its saver runs."""
         try:
             facts = read_facts(self.saver_pid)
-        except ProcessVanished:
+        except ProcessGone:
             return False
         is_same = (boot_id(), facts.start_ticks, set(facts.uids)) == (self.boot_id, self.saver_ticks, {self.uid})
         return is_same and facts.state not in "ZX"

@@ -13,8 +13,9 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from migrated.checkpoint.saving.hidden_end import is_shutting_down
+from migrated.core.errors import ProcessGone
 from migrated.daemon.suspensions import Suspensions
-from migrated.probe.status import ProcessVanished, descendants, state_of
+from migrated.probe.status import descendants, state_of
 from migrated.wire.requests import AfterSave
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -72,6 +73,6 @@ class SaveQueue:
 
 
 def _computing(root: int) -> list[int]:
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         return [pid for pid in (root, *descendants(root)) if state_of(pid) == "R"]
     return []

@@ -10,7 +10,8 @@ from typing import Any
 import msgspec
 
 from migrated.checkpoint.saving.traits import JobTraits, read_traits
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import descendants
 from omdiscd.admin.interfaces import ProcessAway
 from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller
@@ -69,6 +70,6 @@ def _on_host(roots: list[int]) -> JobTraits:
 def _with_descendants(roots: list[int]) -> set[int]:
     pids = set(roots)
     for root in roots:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             pids.update(descendants(root))
     return pids

@@ -16,8 +16,9 @@ from migrated.checkpoint.restarting.order import StartOrder, start_restarter
 from migrated.checkpoint.saving.hidden_end import is_shutting_down
 from migrated.checkpoint.saving.outside_sharing import outside_sharing
 from migrated.checkpoint.saving.surroundings import KnownSurroundings
+from migrated.core.errors import ProcessGone
 from migrated.daemon.arguments import find_process_or_deputy
-from migrated.probe.status import ProcessStatus, ProcessVanished, boot_id, parent_of, read_facts
+from migrated.probe.status import ProcessStatus, boot_id, parent_of, read_facts
 from migrated.wire.requests import SaveRequest
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
@@ -107,7 +108,7 @@ class Checkpoints:
         """A saver may name any process, so only those of its own user count."""
         pids = []
         for job in self._jobs.read():
-            with contextlib.suppress(ProcessVanished):
+            with contextlib.suppress(ProcessGone):
                 if job.has_saver() and set(read_facts(job.pid).uids) == {job.uid}:
                     pids.append(job.pid)
         return pids

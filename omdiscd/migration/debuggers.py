@@ -12,11 +12,12 @@ import os
 import time
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.deputy.fanotify import OPEN, FanotifyGroup
 from migrated.deputy.terminal_notice import tell_terminal
 from migrated.linux.process_title import is_debugger
 from migrated.linux.procfs import status_field
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import read_facts
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerRegistry
@@ -30,7 +31,7 @@ log = logging.getLogger(__name__)
 _LOOK_S: Final = 1.0
 _WATCHED_MAX: Final = 128
 """Each watched deputy takes two descriptors."""
-_GONE: Final = ProcessVanished, OSError
+_GONE: Final = ProcessGone, OSError
 
 
 class Debuggers:

@@ -16,6 +16,7 @@ import msgspec
 
 from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile, crossing_waiver, obstacle
+from migrated.core.errors import ProcessGone
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
 from migrated.core.recall import Cause
@@ -27,7 +28,7 @@ from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.jail.placed_processes import PlacedAway, PlacedGuest
-from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
+from migrated.probe.status import ProcessStatus, descendants, read_facts
 from migrated.survey.cantmove import reasons_of_each
 from migrated.wire.standing_offer import STANDING_VERB
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Usage
@@ -472,7 +473,7 @@ class Migration:
         log.info("process.recalled", extra={"pid": root, "why": recall.why})
         self.recalls.on_recall(root, recall)
         for pid in {root, recall.pid}:
-            with contextlib.suppress(ProcessVanished):
+            with contextlib.suppress(ProcessGone):
                 self.recalls.note(pid, read_facts(pid).start_ticks, recall, time.monotonic(), program_of(pid))
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,8 @@ import os
 from typing import Final
 
 from balancer.starts.lifetimes import BusyJob, Executable
-from migrated.probe.status import ProcessVanished, parent_of, stat_fields
+from migrated.core.errors import ProcessGone
+from migrated.probe.status import parent_of, stat_fields
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
 from omdiscd.io.program_keys import arguments_of, options_checksum, script_checksum, script_of
 from omprotocol.known_programs import SHELLS, profile_of
@@ -36,7 +37,7 @@ def executable_of(pid: int, path: str = "") -> Executable:
 
 def _stage_pipes(pid: int) -> frozenset[str]:
     """The new pipes that a shell has given the process as its input or output."""
-    with contextlib.suppress(OSError, ProcessVanished):  # one has ended, or has closed that descriptor
+    with contextlib.suppress(OSError, ProcessGone):  # one has ended, or has closed that descriptor
         if os.path.basename(os.readlink(f"/proc/{(parent := parent_of(pid))}/exe")) in SHELLS:
             own, shells = ({os.readlink(f"/proc/{one}/fd/{fd}") for fd in (0, 1)} for one in (pid, parent))
             return frozenset(name for name in own - shells if name.startswith("pipe:"))
@@ -55,7 +56,7 @@ def source_of(pid: int) -> str:
 def own_and_parents_file(pid: int) -> tuple[str, ...]:
     """The ELF files of a process and its parent, as far as they can be read."""
     paths = []
-    with contextlib.suppress(OSError, ProcessVanished):
+    with contextlib.suppress(OSError, ProcessGone):
         paths.append(os.readlink(f"/proc/{pid}/exe"))
         paths.append(os.readlink(f"/proc/{parent_of(pid)}/exe"))
     return tuple(dict.fromkeys(paths))
@@ -66,7 +67,7 @@ def busy_job(pid: int, cpu_s: float, *, is_streaming: bool = False) -> BusyJob |
 
     Also None for one that works much in the kernel, unless its program is known to be worth placing.
     """
-    with contextlib.suppress(OSError, ProcessVanished):
+    with contextlib.suppress(OSError, ProcessGone):
         stat = stat_fields(pid)
         user_ticks, system_ticks = stat.utime, stat.stime
         is_computing = system_ticks <= 1 or system_ticks <= SYSTEM_SHARE * (user_ticks + system_ticks)
@@ -84,7 +85,7 @@ def _launchers(ancestor: int, job_cpu_s: float) -> tuple[Executable, ...]:
     """Children that have ended count for their parent: a script with many steps is best placed as a whole."""
     found: list[Executable] = []
     used_s = 0.0
-    with contextlib.suppress(OSError, ProcessVanished):
+    with contextlib.suppress(OSError, ProcessGone):
         while job_cpu_s >= LAUNCHED_S and len(found) < _LAUNCHERS_MAX:
             stat = stat_fields(ancestor)
             used_s += (stat.cpu_ticks + stat.childrens_ticks) / os.sysconf("SC_CLK_TCK")

@@ -18,13 +18,14 @@ import msgspec
 from migrated.clusterfs.client_main import ClientSpec
 from migrated.clusterfs.entry_link import make_link, remove_link, unlisted_mount_point
 from migrated.clusterfs.server_main import ServerSpec
+from migrated.core.errors import ProcessGone
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import known_guests
 from migrated.jail.placed_processes import placed_away, placed_guests
 from migrated.linux.spawn import RELOAD_SIGNAL, Shims
 from migrated.mfs.mount_point import record_mount_point, recorded_mount_point, unmount_unused
 from migrated.mfs.protocol.content_digests import record_trees
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import read_facts
 from omdiscd.admin.service import AdminService
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.config import section
@@ -56,7 +57,7 @@ class _Record(msgspec.Struct):
     def runs(self) -> bool:
         try:
             return read_facts(self.pid).start_ticks == self.start_ticks
-        except ProcessVanished:
+        except ProcessGone:
             return False
 
 
@@ -191,7 +192,7 @@ class ClusterFiles:
         try:
             pid = int(await self._shims.start(name, encoded, lambda: self._ended(name)))
             record = _Record(pid, read_facts(pid).start_ticks, encoded.decode(), VERSION)
-        except (MosixError, ProcessVanished) as error:
+        except (MosixError, ProcessGone) as error:
             log.warning("mfs.not_started", extra={"shim": name, "why": str(error)})
             return
         self._running[name] = pid

@@ -26,7 +26,7 @@ def show_first_start(began_s: float) -> None:
 
 
 def first_start_s(pid: int) -> float | None:
-    """When the job `pid` first began; None unless it has been restarted.  Raises ProcessVanished."""
+    """When the job `pid` first began; None unless it has been restarted.  Raises ProcessGone."""
     with contextlib.suppress(OSError):  # its parent is hidden from the user, and so is no restarter
         if title := re.match(rf"{PREFIX}{ROLE} {_BEGAN}(\d+\.\d+)".encode(), read_proc(parent_of(pid), "cmdline")):
             return float(title[1])

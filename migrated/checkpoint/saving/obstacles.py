@@ -51,7 +51,7 @@ class Unsavable(MosixError):
 
 
 class SavableTree:
-    """A tree in which a survey has found no obstacle for `user`.  The constructor raises Unsavable, ProcessVanished."""
+    """A tree in which a survey has found no obstacle for `user`.  The constructor raises Unsavable, ProcessGone."""
 
     def __init__(self, root: int, user: Credentials) -> None:
         self.survey = found = survey(root, for_save=True)

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator
 
 from migrated.checkpoint.file.surroundings import OutsideSharing
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.errors import ProcessGone
 from migrated.linux.poll import readable
 from migrated.linux.process_title import NAMES
 from migrated.linux.procfs import read_proc
@@ -18,7 +19,7 @@ from migrated.probe.file_users import FileKey, all_pids, descends_from, mapped_f
 from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.relatives import is_outside
 from migrated.probe.sockets.unix_diag import unix_sockets
-from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
+from migrated.probe.status import ProcessStatus, descendants, read_facts
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.fd_state import is_same_open_file
 from omprotocol.job_mark import CHECKPOINT_ID_VARIABLE
@@ -32,7 +33,7 @@ _ID = f"{CHECKPOINT_ID_VARIABLE}=".encode()
 def outside_sharing(
     root: int, ignored: Collection[int], known_logs: Collection[FileKey], tmpdir: str
 ) -> OutsideSharing:
-    """Blocks.  Raises ProcessVanished.
+    """Blocks.  Raises ProcessGone.
 
     `ignored`: the commands that save jobs, which inherit their streams.  `known_logs`: the `logs` of earlier results.
     `tmpdir`: the TMPDIR that only this job has, or "".
@@ -76,7 +77,7 @@ class _Search:
         """The first descriptor for each access mode and each link that an outside process would show in /proc."""
         held: list[tuple[int, Descriptor]] = []
         for pid in self._pids:
-            with contextlib.suppress(ProcessVanished):
+            with contextlib.suppress(ProcessGone):
                 held += [(pid, entry) for entry in read_descriptors(pid)]
         inner, links = internal_pipes([entry for _, entry in held]), {entry.target for _, entry in held}
         found: dict[tuple[str, int], tuple[int, Descriptor]] = {}
@@ -90,7 +91,7 @@ class _Search:
         return found
 
     def _outsider(self, pid: int) -> ProcessStatus | None:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             facts = read_facts(pid)
             if not (descends_from(pid, self._ignored) or (facts.uid == 0 and facts.comm in NAMES)):
                 return facts

@@ -20,12 +20,12 @@ from migrated.checkpoint.file.frames import PLACE, FrameWriter
 from migrated.checkpoint.file.records import SavedJob
 from migrated.checkpoint.file.surroundings import HardLinks, TemporaryEntry
 from migrated.checkpoint.saving.environment import readable_environment
+from migrated.core.errors import ProcessGone
 from migrated.inplace.sparse_file import data_in
 from migrated.linux.procfs import read_proc
 from migrated.probe.fds import read_descriptors
 from migrated.probe.file_users import all_pids
 from migrated.probe.maps import maps_lines
-from migrated.probe.status import ProcessVanished
 from omprotocol.temporary_tree import EMPTIED_PLACES, ENTRIES_MAX, FOLDER_PREFIX, WalkedPath, entries_of, size_of, walk
 
 _Tree = list[WalkedPath]
@@ -155,7 +155,7 @@ def _written_files() -> set[tuple[str, int]]:
     """
     found: list[tuple[str, int]] = []
     for pid in all_pids():
-        with contextlib.suppress(OSError, ProcessVanished):  # it is another user's, or has ended
+        with contextlib.suppress(OSError, ProcessGone):  # it is another user's, or has ended
             found += [(one.target, one.inode) for one in read_descriptors(pid) if one.access and one.kind != "fifo"]
             found += [(line.name, int(line.inode)) for line in maps_lines(pid, " rw-s ")]
     return {(os.path.dirname(path), inode) for path, inode in found}

@@ -11,10 +11,11 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.maps import maps_lines, read_status
-from migrated.probe.status import ProcessVanished, namespaces, read_facts
+from migrated.probe.status import namespaces, read_facts
 
 _SPECIAL = "fifo", "master", "device", "socket", "anon"
 
@@ -43,7 +44,7 @@ def read_traits(pids: Iterable[int], *, is_home: bool) -> JobTraits:
     """Blocks, but not on a file system."""
     traits = JobTraits()
     for pid in pids:
-        with contextlib.suppress(OSError, ProcessVanished):  # it has just ended, or closed a file
+        with contextlib.suppress(OSError, ProcessGone):  # it has just ended, or closed a file
             if is_home:  # on a host these are the jail's
                 traits.marked.update(_restrictions(pid))
             _add_process(traits, pid)

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.guest.covers.home_paths import HomePaths
 from migrated.guest.covers.recall_mount import Enter, in_jail
@@ -22,7 +23,6 @@ from migrated.jail.served_paths import ANCESTORS, OWN_TERMINAL, PROCESS_FILES, S
 from migrated.linux import fs_syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import read_descriptors
-from migrated.probe.status import ProcessVanished
 from omprotocol.reason import NO_REASON, Reason
 
 _TO_LAST_PID: Final = ("/proc/sys/kernel", "/proc/sys/kernel/ns_last_pid")
@@ -80,7 +80,7 @@ class KernelMounts:
 def open_cover_reason(pids: Iterable[int]) -> Reason:
     """Why a guest cannot move on to a host: CRIU would open a file there before it is covered.  Empty if it can."""
     for pid in pids:
-        with contextlib.suppress(ProcessVanished, FileNotFoundError, ProcessLookupError):
+        with contextlib.suppress(ProcessGone, FileNotFoundError, ProcessLookupError):
             own = stat_cached(f"/proc/{pid}/root/proc").st_dev
             for entry in read_descriptors(pid):
                 if entry.target.startswith("/proc/") and entry.device != own:

@@ -4,8 +4,9 @@ import asyncio
 import contextlib
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.guest.state import GuestState
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.probe.status import stat_fields
 from migrated.wire.messages import Running
 
 _PF_FORKNOEXEC: Final = 0x40
@@ -17,12 +18,12 @@ def is_running(body: int) -> bool:
     """Whether the body has left the spawner's code, or has ended."""
     try:
         return not stat_fields(body).flags & _PF_FORKNOEXEC
-    except ProcessVanished, OSError:
+    except ProcessGone, OSError:
         return True
 
 
 async def until_running(body: int) -> None:
-    """Return once the body has left the spawner's code.  Raises ProcessVanished, OSError."""
+    """Return once the body has left the spawner's code.  Raises ProcessGone, OSError."""
     pause_s = _FIRST_PAUSE_S
     while stat_fields(body).flags & _PF_FORKNOEXEC:
         await asyncio.sleep(pause_s)
@@ -31,6 +32,6 @@ async def until_running(body: int) -> None:
 
 async def report_running(guest: GuestState) -> None:
     """Send Running then.  If the body ends first, home hears of that instead."""
-    with contextlib.suppress(ProcessVanished, OSError):
+    with contextlib.suppress(ProcessGone, OSError):
         await until_running(guest.body)
         guest.link.post(Running())

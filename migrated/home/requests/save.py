@@ -23,7 +23,7 @@ from migrated.home.precopy import begin_tracking
 from migrated.home.state import HomeState
 from migrated.linux.credentials import Credentials
 from migrated.memory.layout import inspect_memory
-from migrated.probe.status import ProcessVanished, descendants, read_facts, state_of
+from migrated.probe.status import descendants, read_facts, state_of
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.errors import CannotMove
@@ -41,7 +41,7 @@ _DYING_S: Final = scaled(600.0)
 """A killed job leaves its freezer only when it has freed its memory."""
 _SO_SNDBUFFORCE, _BUFFER_BYTES = 32, 8 << 20
 """On a busy node each turn between the shim and the writer costs a wait for the processor."""
-_GONE: Final = ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError
+_GONE: Final = ProcessGone, FileNotFoundError, ProcessLookupError
 _SIGNALS: Final = {"stop": signal.SIGSTOP, "exit": signal.SIGKILL}
 
 

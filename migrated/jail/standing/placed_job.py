@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced
 from migrated.images.processes import sender_uid, signal_number
 from migrated.jail.messages import (
@@ -55,7 +56,7 @@ from migrated.linux.poll import readable
 from migrated.linux.private_uid import with_swapped_sender
 from migrated.linux.procfs import innermost_id
 from migrated.probe.sched_attributes import Attributes, change_attributes
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.status import descendants
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
@@ -242,7 +243,7 @@ class PlacedJob:
             return {}
         try:
             return _by_inner_pid({self.init_pid, *descendants(self.init_pid), *self.pids()})
-        except ProcessVanished:
+        except ProcessGone:
             return {}
 
     def host_pids_with_guest(self) -> dict[int, int]:

@@ -7,10 +7,11 @@ import contextlib
 import mmap
 import os
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import status_field
 from migrated.mfs.protocol.job_slots import JOB_SLOTS
 from migrated.mfs.protocol.root_mark import mark_as_roots
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.status import descendants
 
 
 class JobRoots:
@@ -43,7 +44,7 @@ class JobRoots:
 
     def find_thread(self, thread: int, job: int = 0) -> int | None:
         """In the proxy: the ID on this node of a thread that has made a request; None if it is not below the root."""
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             for pid in [root, *descendants(root)] if (root := self._pids[job % JOB_SLOTS]) else ():
                 for name, known_as in _threads_of(pid, {}).items():
                     if known_as == thread:

@@ -3,11 +3,12 @@
 import contextlib
 import os
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import fdinfo_lines, fields_of
 from migrated.probe.fds import SET, Descriptor
 from migrated.probe.shared_readings import read_once, read_once_per_survey
-from migrated.probe.status import ProcessStatus, ProcessVanished, children, parent_of, read_facts
+from migrated.probe.status import ProcessStatus, children, parent_of, read_facts
 from migrated.probe.tree import Survey
 from migrated.resources.anonfd.shared_watches import (
     GuestEpollWatches,
@@ -65,7 +66,7 @@ def _is_ended_child(pid: int, pids: set[int]) -> bool:
     """Whether `pid` is gone, or is a zombie that a process of the tree has yet to reap."""
     try:
         facts = read_facts(pid)
-    except ProcessVanished:
+    except ProcessGone:
         return True
     return facts.state == "Z" and facts.ppid in pids
 
@@ -75,14 +76,14 @@ def _other_holder(pid: int, counter: dict[str, str], pids: set[int]) -> int:
 
     Related processes often wake each other through one.  After a move, each would have a separate counter.
     """
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         holders = read_once(_eventfds_of_family, read_once_per_survey(parent_of, pid))
         return next((other for other in holders.get(counter.get("eventfd-id"), ()) if other not in pids), 0)
     return 0
 
 
 def _eventfds_of_family(parent: int) -> dict[str | None, list[int]]:
-    """By the id of each eventfd, its holders among a process and its children.  Raises ProcessVanished."""
+    """By the id of each eventfd, its holders among a process and its children.  Raises ProcessGone."""
     holders: dict[str | None, list[int]] = {}
     for pid in (parent, *children(parent)):
         with contextlib.suppress(OSError):  # it has ended

@@ -9,6 +9,7 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.inplace.displaced_watches import displaced_numbers
@@ -17,7 +18,7 @@ from migrated.linux.seccomp_notify import EPOLL_CTL, InterceptedCall
 from migrated.probe.fdinfo import EPOLL_CTL_ADD, epoll_targets
 from migrated.probe.fds import SET
 from migrated.probe.other_holders import descriptors_elsewhere
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 from migrated.probe.tree import Survey
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
@@ -60,7 +61,7 @@ def closed_watch_reasons(pid: int) -> list[Reason]:
 
 def _own_sets(pid: int) -> Iterator[int]:
     """The epoll sets of a process, except those of its parent, as a forked worker has them and leaves them alone."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         if sets := _sets(pid):
             parent = parent_of(pid)
             inherited = _sets(parent)

@@ -13,14 +13,14 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.linux.clock import cpu_time_ns
 from migrated.probe.maps import read_stat, read_threads
-from migrated.probe.status import ProcessVanished, descendants, read_schedstat
+from migrated.probe.status import descendants, read_schedstat
 from migrated.probe.timed_waits import innermost_tid
 from migrated.resources.cputime.account import read_account
 from migrated.resources.cputime.times import NO_TIME, Account, CpuUsage, Times
 
 _TICK_NS: Final = 10**9 // os.sysconf("SC_CLK_TCK")
 _STATE, _PARENT, _FAULTS_OF_CHILDREN, _OWN, _CHILDREN = 0, 1, 8, slice(11, 13), slice(13, 15)
-_GONE: Final = (ProcessGone, ProcessVanished, OSError)
+_GONE: Final = (ProcessGone, OSError)
 """A process that is killed meanwhile is skipped.  The move notices its death elsewhere."""
 
 

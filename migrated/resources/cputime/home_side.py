@@ -12,10 +12,11 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.deputy.process_lock import ProcessLock
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.maps import read_status
-from migrated.probe.status import ProcessVanished, children, read_facts
+from migrated.probe.status import children, read_facts
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import accounts_for, heads, tree_usage
@@ -110,7 +111,7 @@ def is_worth_credit(more: Times) -> bool:
 
 def _lineage(pid: int) -> Iterator[int]:
     """The process and its ancestors, as far as they have the same user and session."""
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         first = facts = read_facts(pid)
         while facts.pid > 1 and (facts.uids, facts.sid) == (first.uids, first.sid):
             yield facts.pid

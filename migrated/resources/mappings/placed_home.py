@@ -12,12 +12,12 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import read_descriptors
 from migrated.probe.file_users import FileKey, mapped_files
-from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placed_home import PlacerSide
@@ -92,6 +92,6 @@ class _Returning(ReturnSide):
 def _conflicts(pid: int, files: Mapping[FileKey, bool]) -> bool:
     """Whether the process can write to one of the files, or uses one that is written elsewhere, as `files` tells."""
     uses = [(file, one.is_writable) for file, one in mapped_files([pid]).items()]
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         uses += [((one.device, one.inode), one.access != os.O_RDONLY) for one in read_descriptors(pid)]
     return any(file in files and (writes or files[file]) for file, writes in uses)

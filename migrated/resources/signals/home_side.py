@@ -14,7 +14,7 @@ from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.probe.maps import read_status
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import read_facts
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide
@@ -112,7 +112,7 @@ def _group_members(target: int, excluded: Iterable[int]) -> list[int]:
     """The PIDs at home in the process group -`target`, or all PIDs for -1, without those in `excluded`."""
     found = []
     for pid in {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*excluded}:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             if target == _ALL_PROCESSES or read_facts(pid).pgid == -target:
                 found.append(pid)
     return found

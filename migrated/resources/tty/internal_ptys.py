@@ -27,7 +27,7 @@ MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
 def read_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[str, InternalTerminal]:
     """The states of the terminals whose masters the stopped `pids` hold, by slave path.
 
-    `groups`: process group ID on this machine -> ID in the jail.  Raises ProcessVanished, OSError.
+    `groups`: process group ID on this machine -> ID in the jail.  Raises ProcessGone, OSError.
     """
     found: dict[str, InternalTerminal] = {}
     for pid in pids:
@@ -42,7 +42,7 @@ def read_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> d
 
 @contextlib.contextmanager
 def emptied_terminals(pids: Mapping[int, int]) -> Iterator[TerminalContents]:
-    """Keep the internal terminals of a stopped tree empty, and yield what they held.  Raises ProcessVanished, OSError.
+    """Keep the internal terminals of a stopped tree empty, and yield what they held.  Raises ProcessGone, OSError.
 
     `pids`: PID in the tree -> PID on this machine.
     """

@@ -8,7 +8,7 @@ from migrated.core.errors import ProcessGone
 from migrated.criu.error import WANTS_TERMINAL
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.remote_calls import give_foreground
-from migrated.probe.status import ProcessVanished, read_facts, stat_fields
+from migrated.probe.status import read_facts, stat_fields
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.relay.termios import read_size
 from migrated.resources.interface.home import Home
@@ -47,14 +47,14 @@ class TerminalJobControl:
     def is_in_foreground(self) -> bool:
         try:
             stat = stat_fields(self._home.pid)
-        except ProcessVanished:
+        except ProcessGone:
             return False
         # A session leader chooses the foreground group itself, so any group counts.
         return stat.tpgid == stat.pgrp or (stat.session == self._home.pid and stat.tpgid > 0)
 
     def keep_foreground(self) -> bool:
         relay, deputy = self._home.relays.terminal, self._home.deputies.get(self._home.pid)
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             facts = read_facts(self._home.pid)
             if facts.sid != facts.pid or self._home.has_running_group(facts.foreground_pgid):
                 return False

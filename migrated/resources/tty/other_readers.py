@@ -8,10 +8,11 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.process_title import is_helper
 from migrated.probe.blocked_reads import OWN_TERMINAL, wanted_bytes
-from migrated.probe.status import ProcessStatus, ProcessVanished, children_or_empty, parent_of, read_facts
+from migrated.probe.status import ProcessStatus, children_or_empty, parent_of, read_facts
 from migrated.probe.tree import Survey
 
 
@@ -22,7 +23,7 @@ def reader_elsewhere(found: Survey) -> int | None:
         return None
     sessions = {one.facts.sid for one in found.all_processes}
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
-        with contextlib.suppress(OSError, ProcessVanished):
+        with contextlib.suppress(OSError, ProcessGone):
             numbers = [fd for fd in os.listdir(f"/proc/{pid}/fd") if os.readlink(f"/proc/{pid}/fd/{fd}") in terminals]
             if numbers and _is_outside(read_facts(pid), sessions):
                 status = stat_cached(f"/proc/{pid}/fd/{numbers[0]}")
@@ -57,7 +58,7 @@ def _may_read(pid: int, devices: Collection[int]) -> bool:
 
 
 def _ancestors(pid: int) -> Iterator[int]:
-    with contextlib.suppress(ProcessVanished):
+    with contextlib.suppress(ProcessGone):
         while pid := parent_of(pid):
             yield pid
 

@@ -20,7 +20,7 @@ _KEPT: Final = os.O_ACCMODE | os.O_NONBLOCK | os.O_APPEND
 def unusual_flags(pids: Mapping[int, int], key: str) -> dict[int, dict[int, int]]:
     """By PID and descriptor, the flags of the terminal `key` where they are not plain O_RDWR.
 
-    `pids`: PID in the tree -> PID on this machine.  Raises ProcessVanished.
+    `pids`: PID in the tree -> PID on this machine.  Raises ProcessGone.
     """
     found: dict[int, dict[int, int]] = {}
     for pid, host_pid in pids.items():

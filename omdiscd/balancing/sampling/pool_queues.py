@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from balancer.pool_queue import PoolQueue, QueuedTasks, QueueReading
+from migrated.core.errors import ProcessGone
 from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import read_descriptors
-from migrated.probe.status import ProcessVanished
 from omdiscd.balancing.sampling.reader_thread import ReaderThread
 from omdiscd.balancing.sampling.sampler import Seen
 from omdiscd.balancing.sampling.traffic import io_counters
@@ -45,7 +45,7 @@ class PoolQueues:
 
 
 def _read(main: int, worker: Seen) -> QueueReading | None:
-    with contextlib.suppress(OSError, ProcessVanished):  # one of the two has ended, or has closed a pipe
+    with contextlib.suppress(OSError, ProcessGone):  # one of the two has ended, or has closed a pipe
         written_bytes = io_counters(main)[1]
         pipes = [one for one in read_descriptors(worker.pid) if one.fd and one.kind == "pipe"]
         writable = {one.inode for one in pipes if one.access != os.O_RDONLY}

@@ -11,8 +11,9 @@ from collections.abc import Container, Mapping
 from typing import NamedTuple
 
 from balancer.events import RecentTasks
+from migrated.core.errors import ProcessGone
 from migrated.probe.maps import SEMAPHORE_PREFIX, maps_lines
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 from omdiscd.balancing.sampling.sampler import Seen
 from omdiscd.balancing.sampling.traffic import io_counters
 from omdiscd.io.program_keys import is_wide
@@ -42,7 +43,7 @@ class PoolTasks:
         key = entry.pid, entry.start_ticks
         if key not in self._known and not (entry.traffic.last_reads and _has_semaphores(entry.pid)):
             return None
-        with contextlib.suppress(OSError, ProcessVanished):  # the main process has ended
+        with contextlib.suppress(OSError, ProcessGone):  # the main process has ended
             main, before, recent = self._known.get(key) or _new_worker(entry)
             counts = _counts_of(entry, main)
             recent = _updated(recent, before, counts)

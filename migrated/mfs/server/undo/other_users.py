@@ -6,6 +6,7 @@ import stat
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.disks.file_systems import file_system_named
 from migrated.linux.procfs import read_mounts, read_proc
@@ -13,7 +14,7 @@ from migrated.mfs.protocol.inode import Key
 from migrated.probe.file_users import all_pids, descends_from
 from migrated.probe.inotify_marks import Mark, inotify_descriptors, read_marks
 from migrated.probe.maps import maps_lines
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import parent_of
 
 _FILE_SERVER: Final = b"om-files"
 _MINOR_BITS: Final = 20
@@ -35,7 +36,7 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
     """
     uses, waiting, inodes = OtherUses(set(), set()), with_ancestors(job), {inode for _, inode in changed}
     for pid in set(all_pids()) - {server, os.getpid()}:
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError, ProcessVanished):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError, ProcessGone):
             is_server = is_file_server(pid)
             is_own = pid in waiting or descends_from(pid, job)
             for key, is_directory, access in _references(_descriptors(pid), changed):
@@ -93,7 +94,7 @@ def with_ancestors(pids: Collection[int]) -> set[int]:
     """These processes, their parents and so on."""
     found: set[int] = set()
     for pid in pids:
-        with contextlib.suppress(ProcessVanished):
+        with contextlib.suppress(ProcessGone):
             while pid and pid not in found:
                 found.add(pid)
                 pid = parent_of(pid)

@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.linux.netlink import messages
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.probe.sockets.unix_diag import UnixSocket, parse_socket, unix_sockets
-from migrated.probe.status import ProcessVanished, children
+from migrated.probe.status import children
 from migrated.resources.identity import unhooked_programs
 from migrated.survey.check import survey
 from migrated.survey.transient_states import may_compare_files
@@ -290,12 +291,12 @@ child = subprocess.Popen(["/lib64/ld-linux-x86-64.so.2", "/bin/cat"], stdin=-1, 
 os.write(child.stdin.fileno(), b"x"); child.stdout.read(1)"""
 
 
-def test_a_root_that_ends_during_its_survey_has_vanished(monkeypatch):
-    """The balancer expects this error; ProcessGone would end the daemon."""
+def test_a_root_that_ends_during_its_survey_is_gone(monkeypatch):
+    """The balancer expects this error; another would end the daemon."""
     with program(REAPS + BY_LOADER) as parent:
         (root,) = children(parent)
         end_before_its_maps_are_read(monkeypatch, root)
-        with pytest.raises(ProcessVanished):
+        with pytest.raises(ProcessGone):
             survey(root, for_move=True)
 
 
