@@ -81,6 +81,7 @@ class Registers(ctypes.Structure):
 class Call(IntEnum):
     """Numbers of the system calls that are injected into a process, or recognised in one."""
 
+    READ = 0
     WRITE = 1
     OPEN = 2
     CLOSE = 3

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.unhooked_calls import IOCTL
+from migrated.core.x86 import Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
@@ -35,7 +36,6 @@ _NO_MARK, _CONFIRMED, _OWN_INPUT_COMPLETE, _ALL_INPUT_COMPLETE = range(4)
 """The levels of the mark.  At the second, input is left over; at the third, only input that others share."""
 _HELD_S: Final = 0.05
 """A move waits for the held calls, and home's answer may be queued behind the order for that move."""
-_READ: Final = 0
 _RETRY_S: Final = 0.005
 _LEFT_S: Final = 0.1
 """How long it is believed that input is left at home.  Other readers can take it without notice."""
@@ -85,7 +85,9 @@ class InputLooks(PendingSyscalls):
 
         async def prepare(_: int) -> None:
             with contextlib.suppress(ProcessGone):
-                if await self._is_settled(call.tid, _READ if call.number == IOCTL else call.number, list(call.words)):
+                if await self._is_settled(
+                    call.tid, Call.READ if call.number == IOCTL else call.number, list(call.words)
+                ):
                     go_on()
                 else:
                     self._awaited.pop(call.tid, None)
@@ -115,7 +117,7 @@ class InputLooks(PendingSyscalls):
         number, arguments, is_settled = call.integer(2), [*call.words[3:5], 0, 0, 0, 0], True
         try:
             is_settled = await self._is_settled(
-                call.tid, number, arguments, waits=number == _READ and bool(arguments[1])
+                call.tid, number, arguments, waits=number == Call.READ and bool(arguments[1])
             )
         finally:
             answer(listener, call, 0 if is_settled else errno.EINTR)

@@ -16,7 +16,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.identities import pair_with_home, with_logs
 from migrated.resources.identity.messages import HomeNumbers, UnhookedCode
-from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
+from migrated.resources.identity.new_programs import NewPrograms
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class GuestIdentity(GuestSide):
-    syscalls = (*STATS, SET_TID_ADDRESS, Call.RT_SIGACTION)
+    syscalls = (*STATS, Call.SET_TID_ADDRESS, Call.RT_SIGACTION)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -64,7 +64,7 @@ class GuestIdentity(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
-        elif call.number == SET_TID_ADDRESS and self._emulator is not None:
+        elif call.number == Call.SET_TID_ADDRESS and self._emulator is not None:
             ordered = () if self._watches_unhooked else self.guest.relays.ordered_links()
             self._programs.take(listener, call, self._identities, ordered, self.guest.adjust_program)
         elif call.number == Call.RT_SIGACTION and self._emulator is not None:

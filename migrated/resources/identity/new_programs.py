@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Final
 
 from migrated.core.devices import Identities
 from migrated.core.errors import ProcessGone
@@ -25,7 +24,6 @@ from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.privileged_programs import forbidden_code, start_again_at_home, why_at_home
 
 _log = logging.getLogger(__name__)
-SET_TID_ADDRESS: Final = 218
 Adjust = Callable[[Tracee], None]
 
 

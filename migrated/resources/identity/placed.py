@@ -11,7 +11,7 @@ from migrated.linux.seccomp_notify import STATS, InterceptedCall
 from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
 from migrated.resources.identity.identities import pair_standing_jail, with_logs
 from migrated.resources.identity.messages import HomeNumbers
-from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
+from migrated.resources.identity.new_programs import hook_new_program
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
@@ -56,7 +56,7 @@ class JobIdentity(GuestSide):
     The calls are answered in threads, because they may wait for home.
     """
 
-    syscalls = (*STATS, SET_TID_ADDRESS, Call.RT_SIGACTION)
+    syscalls = (*STATS, Call.SET_TID_ADDRESS, Call.RT_SIGACTION)
 
     def __init__(self, guest: Guest, arrival: Arrival, shared: PlacedIdentity, threads: CallThreads) -> None:
         super().__init__(guest, arrival)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from typing import ClassVar
 
 from migrated.core.errors import ProcessGone
-from migrated.core.syscall_table import PR_SET_NAME, numbers_of
+from migrated.core.syscall_table import PR_SET_NAME
 from migrated.core.x86 import Call
 from migrated.deputy.cmdline import Names, read_names
 from migrated.inplace.shown_program import program_start, read_running_program
@@ -19,14 +19,12 @@ from omprotocol.rhythm import BEAT_S
 
 _POLL_S = 2 * BEAT_S
 _NAME_BYTES = 16
-(SET_TID_ADDRESS,) = numbers_of("set_tid_address")
-"""Every C library begins with it."""
 
 
 class GuestNames(GuestSide):
     """Reports the names of the processes that have deputies: at a new program or name, and by polling."""
 
-    syscalls: ClassVar[Collection[int]] = (SET_TID_ADDRESS, Call.PRCTL)
+    syscalls: ClassVar[Collection[int]] = (Call.SET_TID_ADDRESS, Call.PRCTL)  # every C library begins with the first
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -41,7 +39,7 @@ class GuestNames(GuestSide):
         self._has_arrived = True  # the earlier calls are CRIU's
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if self._has_arrived and (call.number == SET_TID_ADDRESS or call.integer(0) == PR_SET_NAME):
+        if self._has_arrived and (call.number == Call.SET_TID_ADDRESS or call.integer(0) == PR_SET_NAME):
             for pid, names in self._read([call.tid]).items():
                 if call.number == Call.PRCTL and (name := read_memory(call.tid, call.words[1], _NAME_BYTES)):
                     self._just_told[pid] = Names(name.partition(b"\0")[0], names.line).cut()

@@ -3,9 +3,10 @@
 import asyncio
 from typing import Final
 
+from migrated.core.x86 import Call
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.resources.interface.guest_side import Arrival
-from migrated.resources.names.guest_side import SET_TID_ADDRESS, GuestNames
+from migrated.resources.names.guest_side import GuestNames
 
 _FIRST_POLL_S: Final = 2.0
 
@@ -18,7 +19,7 @@ class PlacedNames(GuestNames):
         self._keeps_names = arrival.profile.keeps_name
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.number == SET_TID_ADDRESS and not self._has_begun:
+        if call.number == Call.SET_TID_ADDRESS and not self._has_begun:
             self._has_begun = True
             return False
         return super().intercept(listener, call)

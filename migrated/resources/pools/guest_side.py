@@ -37,7 +37,7 @@ from migrated.resources.pools.queues.guest_end import GuestQueues
 from migrated.resources.pools.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
 from migrated.wire.messages import Message
 
-_READ, _READ_BYTES_MAX = 0, 1 << 30
+_READ_BYTES_MAX = 1 << 30
 
 
 class GuestSemaphores(GuestSide, PendingSyscalls):
@@ -104,7 +104,7 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             return self._takes_use(listener, call, call.number, list(call.words))
         if call.number == Call.IOCTL:
             return call.integer(1) == GUARDED_READ and self._takes_use(
-                listener, call, _READ, [call.integer(0), *[0] * 5]
+                listener, call, Call.READ, [call.integer(0), *[0] * 5]
             )
         if call.integer(0) != SEMAPHORE_PID:
             return False
