@@ -1,4 +1,4 @@
-"""Limits the CPU time of the ticks between the regular ones, which is taken from the jobs. Pure."""
+"""Limits the CPU time that the balancer takes from the jobs for work that can wait, such as extra ticks. Pure."""
 
 from typing import Final
 
@@ -12,17 +12,18 @@ _NARROW_CPUS, _WIDTH_MAX = 4, 8
 class Budget:
     """A token bucket of CPU seconds."""
 
-    def __init__(self) -> None:
-        self._left_s = SAVED_S
+    def __init__(self, share: float = SHARE, saved_s: float = SAVED_S) -> None:
+        self._share, self._saved_s, self._left_s = share, saved_s, saved_s
         self._at = 0.0
 
     def allows(self, cpus: float, now: float) -> bool:
-        """Whether there is CPU time left for another tick."""
+        """Whether there is CPU time left."""
         width = min(max(1.0, cpus / _NARROW_CPUS), _WIDTH_MAX)
-        self._left_s = min(SAVED_S * width, self._left_s + SHARE * width * min(1.0, cpus) * max(0.0, now - self._at))
+        earned_s = self._share * width * min(1.0, cpus) * max(0.0, now - self._at)
+        self._left_s = min(self._saved_s * width, self._left_s + earned_s)
         self._at = now
         return self._left_s > 0
 
     def spend(self, cpu_s: float) -> None:
-        """Count the CPU time of a tick."""
+        """Count CPU time that has been used."""
         self._left_s -= cpu_s

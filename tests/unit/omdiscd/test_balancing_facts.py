@@ -370,6 +370,17 @@ def test_a_costly_survey_is_repeated_less_often(bench, monkeypatch):
     assert surveys == [1, 1, 2]
 
 
+def test_a_stream_of_brief_processes_gets_few_surveys(bench, monkeypatch):
+    monkeypatch.setattr(surveys_module, "time", SimpleNamespace(thread_time=itertools.count(0.0, 0.05).__next__))
+    for tick in range(400):
+        bench.sweep[:] = [dataclasses.replace(JOB, pid=1000 + tick, cpu_s=0.3)]
+        bench.facts.sample(tick / 4, 1, (2, 3))
+    assert 0.05 * len(bench.migration.asked_reasons) == pytest.approx(0.5 + 0.03 * 100, abs=0.1)
+    bench.sweep[:] = [dataclasses.replace(JOB, pid=pid, cpu_s=1.0) for pid in range(50, 60)]
+    bench.facts.sample(100.0, 1, (2, 3))
+    assert bench.migration.asked_reasons[-10:] == [*range(50, 60)]
+
+
 def test_a_deputy_is_no_load(bench: SimpleNamespace) -> None:
     bench.migration.away_list = [ProcessAway(50, 2)]
     assert bench.facts.sample(0.0, 1, (2, 3)) == []
