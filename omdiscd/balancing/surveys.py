@@ -28,7 +28,7 @@ MAX_SURVEYS: Final = 16
 """Processes surveyed per tick; the others wait for a later one."""
 BRIEF_CPU_S: Final = 1.0
 BRIEF_SHARE, BRIEF_SAVED_S = 0.03, 0.5
-"""The budget for subtrees that have used less than BRIEF_CPU_S.  In a build, most of them end before they could move."""
+"""The budget for subtrees that have used less than BRIEF_CPU_S.  In a build, most end before they could move."""
 NOT_SURVEYED: Final = NotMoved.NOT_SURVEYED()
 _Key = tuple[int, int, str]
 

@@ -65,6 +65,7 @@ _RECALLING: Final[dict[int, bytes]] = {
 }
 """What a job was about to do if home refuses the request with NEEDS_HOME.  The reply may add a path."""
 _ENDS_COPY: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE, Opcode.SETATTR, Opcode.FORGET})
+_USES_SIZE: Final = (Opcode.GETATTR, Opcode.WRITE)
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
@@ -213,6 +214,8 @@ class ProxyConnection:
         if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
             self._hold(self._held, unique, node_id, HEADER.unpack(request).pid)
             return True
+        if opcode in _USES_SIZE and self._parts.jobs is not None:  # one job's output is often the next one's input
+            self._growing.forget_ended(node_id, _CALLER.unpack_from(request)[0], self._parts.jobs.has_ended)
         if opcode == Opcode.WRITE and self._holds_write(unique, node_id, request, now):
             return True
         if opcode in _ENDS_COPY and self._copies is not None:

@@ -94,14 +94,22 @@ class JobNumbers:
         """In the proxy, before the request is answered: the number of its job; 0 if it is not known."""
         if not (thread := _THREAD.unpack_from(request, _THREAD_AT)[0]):
             return self._shims_job[0]
-        if not self._shims_proc_fd[0]:
+        if not (namespace := self._namespace_of(thread)):
             return _UNKNOWN
+        known, job = divmod(self._entries[namespace % _SLOTS], 1 << 32)
+        return job if known == namespace else _UNKNOWN
+
+    def has_ended(self, thread: int) -> bool:
+        """In the proxy: whether a thread that has made a request is gone.  0 is the shim."""
+        return bool(thread) and not self._namespace_of(thread)
+
+    def _namespace_of(self, thread: int) -> int:
+        if not self._shims_proc_fd[0]:
+            return 0
         try:
             if self._proc_fd < 0:
                 self._proc_fd = copy_descriptor(self._shim_pid, self._shims_proc_fd[0])
             link = os.readlink(f"{thread}/ns/pid", dir_fd=self._proc_fd)
-        except OSError:  # the thread has been killed
-            return _UNKNOWN
-        namespace = int(link.removeprefix("pid:[").removesuffix("]"))
-        known, job = divmod(self._entries[namespace % _SLOTS], 1 << 32)
-        return job if known == namespace else _UNKNOWN
+        except OSError:  # the thread has ended
+            return 0
+        return int(link.removeprefix("pid:[").removesuffix("]"))

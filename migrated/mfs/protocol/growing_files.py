@@ -8,6 +8,7 @@ to a read's GETATTR.  A new count is unsafe if another thread has lately written
 """
 
 import struct
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -50,6 +51,13 @@ class GrowingFiles:
         self._current: dict[int, _Uses] = {}
         self._previous: dict[int, _Uses] = {}
         self._until_s = 0.0
+
+    def forget_ended(self, node_id: int, thread: int, has_ended: Callable[[int], bool]) -> None:
+        """Call this when a request of `thread` arrives.  The replies to threads that have ended cannot cross it."""
+        for uses in filter(None, (self._current.get(node_id), self._previous.get(node_id))):
+            for other in [other for other in uses.sizes if other != thread and has_ended(other)]:
+                del uses.sizes[other]
+                uses.readers.discard(other)
 
     def allows_write(self, node_id: int, thread: int, now: float) -> bool:
         """Whether a WRITE may be answered."""

@@ -226,6 +226,16 @@ def test_threads_that_make_their_own_file_grow_stay_away(home: Node, grow: str) 
         assert ask(job, f"all({steps} for n in range(1, 9999, 500)), {IS_AWAY}") == "(True, True)"
 
 
+def test_a_placed_job_stays_away_for_a_file_that_an_earlier_job_has_begun(home: Node) -> None:
+    """As in a build of Go, whose driver appends to the compiler's output."""
+    placed = f'mosrun -l -2 {PYTHON} -Sc "$1"'
+    script = f"for n in 1 2 3 4; do {placed}; echo home >>file; done"
+    step = f"file = open('file', 'r+'); size = len(file.read()); file.write('away'); print(size, {IS_AWAY})"
+    command = ["nomig", "sh", "-ec", f": >file; {script}", "sh", step]
+    ended = home.run(command, user=USER, directory=new_directory(home, "/tmp"))
+    assert ended.stdout == "0 True\n9 True\n18 True\n27 True\n"
+
+
 def test_a_walk_sets_the_access_times_of_only_the_directories_that_it_lists(home: Node) -> None:
     top = new_directory(home, "/tmp")
     home.run(["sh", "-ec", "mkdir a b c d; touch -a -d @1000 *"], user=USER, directory=top)
