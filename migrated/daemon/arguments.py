@@ -1,6 +1,5 @@
 """Validates the PIDs and node numbers that users pass in requests."""
 
-from migrated.core.errors import ProcessGone
 from migrated.probe.relatives import PROXY_CHILD_NAME, in_vfork
 from migrated.probe.status import ProcessStatus, read_facts
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -9,7 +8,7 @@ from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 def find_process(pid: object) -> ProcessStatus:
     """Return the facts of the process `pid`.  Raises MosixError if there is no such process."""
     if not isinstance(pid, int) or isinstance(pid, bool) or not 0 < pid < 1 << 22:
-        raise ProcessGone(pid)
+        raise MosixError("no-such-process", f"No such process ({pid}).", 255)
     return read_facts(pid)
 
 
