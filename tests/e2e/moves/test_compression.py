@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, start
@@ -19,18 +20,17 @@ SMALL_MB, LARGE_MB = 16, 34
 
 
 @pytest.fixture
-def nodes(run_label: str) -> Iterator[list[Node]]:
+def lab(run_label: str) -> Iterator[Cluster]:
     with clusters.own_cluster(3, f"{run_label}-compress", start_daemon=False) as made:
         for node in made.nodes.values():
             shutil.copy(PROGRAMS / "memory.py", node.path_of("/tmp"))
             clusters.configure(node, SETTINGS)
             node.limit_rate(200)
-        yield list(made.nodes.values())
+        yield made
         print(made.logs())
 
 
 def holder(home: Node, megabytes: int) -> NodeProcess:
-    home.wait_for(lambda: [*clusters.map_states(home).values()].count("alive") == 2, "the other nodes")
     process = start(home, PYTHON, "/tmp/memory.py", user="om")
     assert ask(process, f"padded {megabytes}") == "ok"
     return process
@@ -42,10 +42,11 @@ def move(home: Node, process: NodeProcess, to: int) -> dict:
     return report
 
 
-def test_memory_shrinks_on_its_way_out_on_and_back_unless_its_home_forbids_that(nodes: list[Node]) -> None:
-    home, _, strict = nodes
+def test_memory_shrinks_on_its_way_out_on_and_back_unless_its_home_forbids_that(lab: Cluster) -> None:
+    home, _, strict = nodes = list(lab.nodes.values())
     clusters.configure(strict, SETTINGS + "compress_memory = false\n")
     clusters.start_daemons(*nodes)
+    clusters.wait_for_map(lab)
     for megabytes in (SMALL_MB, LARGE_MB):
         with holder(home, megabytes) as process:
             for to in (2, 3, 1):
