@@ -116,7 +116,7 @@ class OutputOrder:
         self._tell_proxy(Guarded.CHANGES)
 
     def note_message(self) -> None:
-        """The body waits in a call of which home has just been told.  Its later changes of files must follow that."""
+        """Home has just been told of something that the body has done.  Its later changes of files must follow that."""
         self._confirmed = min(self._confirmed, Confirmation.WRITTEN)
         self._tell_proxy(Guarded.CHANGES)
 

@@ -45,8 +45,7 @@ class GuestNames(GuestSide):
                     self._just_told[pid] = Names(name.partition(b"\0")[0], names.line).cut()
                 else:
                     self._just_told[pid] = names
-                if self._report(pid, self._just_told[pid]):
-                    self.guest.outputs.note_message()
+                self._report(pid, self._just_told[pid])
         return False
 
     async def run(self) -> None:
@@ -87,9 +86,8 @@ class GuestNames(GuestSide):
                     found[pid] = names
         return found
 
-    def _report(self, pid: int, names: Names) -> bool:
-        """Returns whether they are new."""
-        if is_new := self._reported.get(pid) != names:
+    def _report(self, pid: int, names: Names) -> None:
+        if self._reported.get(pid) != names:
             self._reported[pid] = names
             self.guest.link.post(NamesChanged(pid=pid, names=names))
-        return is_new
+            self.guest.outputs.note_message()  # also for a poll, which can come before the call of a new program

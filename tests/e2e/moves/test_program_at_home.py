@@ -71,6 +71,22 @@ def test_a_file_of_a_new_program_does_not_overtake_its_name(home: Node) -> None:
         assert home.path_of(f"/proc/{job.pid}/cmdline").read_bytes().startswith(b"new\0-c\0")
 
 
+def test_nor_does_a_file_overtake_a_name_that_a_poll_has_reported(home: Node) -> None:
+    """A poll can also find a new program before its C library has started."""
+    with start(home, PYTHON, "-c", JOB, user="om") as job:
+        migrate(home, job, 2)
+        flag = f"/tmp/flag-{job.pid}"
+        waits = f"print(flush=True), any(iter(lambda: os.path.exists('{flag}'), True))"
+        renames = "os.write(os.open('/proc/self/comm', os.O_WRONLY), b'polled'), threading.Event().wait(1.2)"
+        ask(job, f"{waits}, {renames}, open('{flag}.done', 'x')")
+        (shim,) = processes_named(home, "om-home")
+        send_signal(home, shim, signal.SIGSTOP)
+        threading.Timer(2.0, send_signal, (home, shim, signal.SIGCONT)).start()
+        home.path_of(flag).touch()
+        home.wait_for(home.path_of(f"{flag}.done").exists, "the job's file")
+        assert home.path_of(f"/proc/{job.pid}/comm").read_text() == "polled\n"
+
+
 def test_a_child_shows_a_program_of_the_system_and_keeps_none_of_the_user_busy(home: Node) -> None:
     with start(home, PYTHON, "-c", JOB, user="om") as job:
         migrate(home, job, 2)
