@@ -17,6 +17,7 @@ from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.identities import pair_with_home, with_logs
 from migrated.resources.identity.messages import HomeNumbers, UnhookedCode
 from migrated.resources.identity.new_programs import NewPrograms
+from migrated.resources.identity.own_calls import holds_own_call
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
@@ -25,7 +26,7 @@ _log = logging.getLogger(__name__)
 
 
 class GuestIdentity(GuestSide):
-    syscalls = (*STATS, Call.SET_TID_ADDRESS, Call.RT_SIGACTION)
+    syscalls = (*STATS, Call.SET_TID_ADDRESS, Call.RT_SIGACTION, Call.SOCKET)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -62,6 +63,10 @@ class GuestIdentity(GuestSide):
                 _log.info("identity.not_hooked", extra={"host_pid": pid, "why": str(error)})
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if self._emulator is not None and not self._watches_unhooked and holds_own_call(self.guest, listener, call):
+            return True
+        if call.number == Call.SOCKET:
+            return False
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
         elif call.number == Call.SET_TID_ADDRESS and self._emulator is not None:

@@ -12,6 +12,7 @@ from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
 from migrated.resources.identity.identities import pair_standing_jail, with_logs
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.new_programs import hook_new_program
+from migrated.resources.identity.own_calls import holds_own_call
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
@@ -56,7 +57,7 @@ class JobIdentity(GuestSide):
     The calls are answered in threads, because they may wait for home.
     """
 
-    syscalls = (*STATS, Call.SET_TID_ADDRESS, Call.RT_SIGACTION)
+    syscalls = (*STATS, Call.SET_TID_ADDRESS, Call.RT_SIGACTION, Call.SOCKET)
 
     def __init__(self, guest: Guest, arrival: Arrival, shared: PlacedIdentity, threads: CallThreads) -> None:
         super().__init__(guest, arrival)
@@ -67,6 +68,10 @@ class JobIdentity(GuestSide):
         self.emulators.append(self._calls)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if holds_own_call(self.guest, listener, call):
+            return True
+        if call.number == Call.SOCKET:
+            return False
         if call.number == Call.RT_SIGACTION:
             take_sigaction(self.guest, listener, call)
             return True

@@ -68,8 +68,13 @@ def bypasses_hooks(pid: int, mappings: list[Mapping]) -> bool:
 
 
 def has_any(pid: int, links: Collection[str]) -> bool:
-    """Whether a process with one thread has a descriptor with one of these links in /proc.  Raises OSError."""
-    return bool(links) and any(os.readlink(entry) in links for entry in list(os.scandir(f"/proc/{pid}/fd")))
+    """Whether a process has a descriptor with one of these links in /proc.  Raises ProcessGone."""
+    with as_process_gone(pid):
+        for name in os.listdir(f"/proc/{pid}/fd") if links else ():
+            with contextlib.suppress(FileNotFoundError):  # another thread has closed it
+                if os.readlink(f"/proc/{pid}/fd/{name}") in links:
+                    return True
+    return False
 
 
 def _polled(pid: int, descriptors: list[Descriptor]) -> list[Descriptor]:

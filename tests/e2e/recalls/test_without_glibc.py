@@ -1,9 +1,11 @@
 """A program with musl, or one that makes its own system calls, finds in /proc what it finds at home."""
 
 import subprocess
+from contextlib import closing
 
 import pytest
 
+from omlab.process import PIPE
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PROGRAMS, ask, migrate, start
 from tests.e2e.recalls.test_recall import where, why_it_came
@@ -84,3 +86,29 @@ def test_a_small_static_pie_moves(home):
     with start(home, built(home, "gcc", "-static-pie"), user="om") as process:
         migrate(home, process, 2)
         assert (ask(process, "stat /tmp"), where(home, process)) == (".", 2)
+
+
+@pytest.mark.parametrize("how", ["placed", "moved"])
+@pytest.mark.parametrize(
+    ("options", "input_and_errors", "place"),
+    [
+        ([], "</dev/null 2>&1", "away"),
+        ([], "</dev/null", "home"),
+        ([], "2>&1", "home"),
+        (["-DSOCKET"], "</dev/null 2>&1", "home"),
+    ],
+    ids=["one output", "two outputs", "an input", "a socket"],
+)
+def test_a_new_program_without_a_c_library_comes_home_for_what_has_an_order(
+    home, how, options, input_and_errors, place
+):
+    source, program = PROGRAMS / "without_library.c", "/tmp/without-library" + "".join(options)
+    subprocess.run(["gcc", "-static", "-nostdlib", *options, "-o", home.path_of(program), source], check=True)
+    starts = "exec mosrun -2" if how == "placed" else "until [ -e /tmp/moved-$$ ]; do :; done;"
+    script = f"exec {input_and_errors}; echo ready; {starts} {program}"
+    with closing(home.popen(["sh", "-c", script], user="om", stdin=PIPE, stdout=PIPE, stderr=PIPE)) as job:
+        assert job.stdout.readline() == b"ready\n"
+        if how == "moved":
+            migrate(home, job, 2)
+            home.path_of(f"/tmp/moved-{job.pid}").touch()
+        assert job.stdout.readline().decode() == f"{place}\n"
