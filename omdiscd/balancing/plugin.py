@@ -39,7 +39,6 @@ from balancer.reasons import NotMoved
 from balancer.settings import Settings
 from balancer.starts.slots import slowness_of
 from balancer.vetoes import PLACING_S
-from migrated.core.errors import ProcessGone
 from migrated.survey.check import inherited_reasons
 from omdiscd.admin import process_facts
 from omdiscd.balancing import link_probe
@@ -266,7 +265,7 @@ class Balancing:
             if reasons := inherited_reasons(pid):
                 return f"the programs of this process cannot move ({reasons[0].sentence})"
             return exemption_of_children(pid, self._lists.for_job(has_consent=rules.consent))
-        except MosixError, ProcessGone, OSError:  # it has ended, or is in another PID namespace
+        except MosixError, OSError:  # it has ended, or is in another PID namespace
             return ""
 
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:

@@ -192,7 +192,7 @@ class ClusterFiles:
         try:
             pid = int(await self._shims.start(name, encoded, lambda: self._ended(name)))
             record = _Record(pid, read_facts(pid).start_ticks, encoded.decode(), VERSION)
-        except (MosixError, ProcessGone) as error:
+        except MosixError as error:
             log.warning("mfs.not_started", extra={"shim": name, "why": str(error)})
             return
         self._running[name] = pid

@@ -29,9 +29,9 @@ from migrated.mfs.client.uid_swap import write_reply
 from migrated.mfs.protocol.dir_leases import DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.extensions import Extension
-from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
+from migrated.mfs.protocol.fuse_constants import GETATTR_FH, UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_structs import HEADER, WRITE_IN, WRITE_OUT
+from migrated.mfs.protocol.fuse_structs import GETATTR_IN, HEADER, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAX_REQUEST_BYTES,
@@ -65,7 +65,6 @@ _RECALLING: Final[dict[int, bytes]] = {
 }
 """What a job was about to do if home refuses the request with NEEDS_HOME.  The reply may add a path."""
 _ENDS_COPY: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE, Opcode.SETATTR, Opcode.FORGET})
-_USES_SIZE: Final = (Opcode.GETATTR, Opcode.WRITE)
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
@@ -130,7 +129,7 @@ class ProxyConnection:
         """The calling thread of each of those that home may refuse with NEEDS_HOME."""
         self._checking: dict[int, bytes] = {}
         """The header of each that is in TELL_SIZE."""
-        self._growing = GrowingFiles()
+        self._growing = GrowingFiles() if parts.jobs is None else GrowingFiles(parts.jobs.has_ended)
         self._send_wants_read = self._recv_wants_write = False
         self._received_at = 0.0
         self._xattrs = XattrCache()
@@ -214,8 +213,8 @@ class ProxyConnection:
         if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
             self._hold(self._held, unique, node_id, HEADER.unpack(request).pid)
             return True
-        if opcode in _USES_SIZE and self._parts.jobs is not None:  # one job's output is often the next one's input
-            self._growing.forget_ended(node_id, _CALLER.unpack_from(request)[0], self._parts.jobs.has_ended)
+        if opcode == Opcode.GETATTR and GETATTR_IN.unpack(request, HEADER_BYTES).flags & GETATTR_FH:  # as for a read
+            self._growing.forget_ended(node_id, _CALLER.unpack_from(request)[0])
         if opcode == Opcode.WRITE and self._holds_write(unique, node_id, request, now):
             return True
         if opcode in _ENDS_COPY and self._copies is not None:

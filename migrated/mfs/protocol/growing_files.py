@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import ATTR_HEAD, ENTRY_HEAD
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES
 from omprotocol.bounded_dict import BoundedDict
 
@@ -21,10 +22,10 @@ _PERIOD_S: Final = 1.0
 """A thread that has got its reply is taken to run again within this time."""
 _FILES_MAX: Final = 4096
 _WRITTEN: Final = -1
-_GROWTHS: Final = struct.Struct("=12xI")
+_GROWTHS: Final = struct.Struct(f"={ATTR_HEAD.size - 4}xI")
 _SIZE: Final = {
-    Opcode.LOOKUP: struct.Struct("=48xQ"),
-    Opcode.GETATTR: struct.Struct("=24xQ"),
+    Opcode.LOOKUP: struct.Struct(f"={ENTRY_HEAD.size}x8xQ"),
+    Opcode.GETATTR: struct.Struct(f"={ATTR_HEAD.size}x8xQ"),
     Opcode.STATX: struct.Struct("=72xQ"),
 }
 TELL_SIZE: Final = frozenset(_SIZE)
@@ -46,23 +47,24 @@ class _Uses:
 class GrowingFiles:
     """The proxy's side.  Threads have their IDs in the jail, and `now` is in monotonic seconds."""
 
-    def __init__(self) -> None:
+    def __init__(self, has_ended: Callable[[int], bool] = lambda thread: False) -> None:
+        self._has_ended = has_ended
         self._growths: BoundedDict[int, int] = BoundedDict(_FILES_MAX)
         self._current: dict[int, _Uses] = {}
         self._previous: dict[int, _Uses] = {}
         self._until_s = 0.0
 
-    def forget_ended(self, node_id: int, thread: int, has_ended: Callable[[int], bool]) -> None:
-        """Call this when a request of `thread` arrives.  The replies to threads that have ended cannot cross it."""
+    def forget_ended(self, node_id: int, thread: int) -> None:
+        """Call this when a GETATTR of `thread` arrives.  The replies to threads that have ended cannot cross it."""
         for uses in filter(None, (self._current.get(node_id), self._previous.get(node_id))):
-            for other in [other for other in uses.sizes if other != thread and has_ended(other)]:
+            for other in [other for other in uses.sizes if other != thread and self._has_ended(other)]:
                 del uses.sizes[other]
                 uses.readers.discard(other)
 
     def allows_write(self, node_id: int, thread: int, now: float) -> bool:
         """Whether a WRITE may be answered."""
         uses = self._uses(node_id, now)
-        if any(reader != thread for one in uses for reader in one.readers):
+        if any(reader != thread and not self._has_ended(reader) for one in uses for reader in one.readers):
             return False
         uses[0].sizes[thread] = _WRITTEN
         return True
