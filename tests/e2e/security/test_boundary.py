@@ -7,11 +7,12 @@ import shlex
 import shutil
 import struct
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
 from migrated.core.syscall_rules import HOOK_MARK, PASS_MARK
-from omlab.process import PIPE
+from omlab.process import PIPE, TERMINAL
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.recalls.test_recall import where, why_it_came
@@ -480,13 +481,31 @@ def test_a_mark_does_not_open_the_keyrings_of_the_host(home, mark):
 
 @pytest.mark.parametrize("way", ["placed", "moved"])
 def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(home, programs, way):
-    with program_away(home, way, "no-library") as process:
-        assert (ask(process, "restart"), ask(process, "fault"), where(home, process)) == ("done", "done", 2)
-        assert ask(process, "interrupt") == "done"
+    """It is at a terminal: with a pipe for input, a placed one would come home at its first handler of any kind."""
+    wait_until_placing(home)
+    script = f"echo $$; exec {'mosrun -2' * (way == 'placed')} /tmp/no-library"
+    command = ["sh", "-c", 'sh -c "$0"; exit', script]  # the leader of a session is not placed
+    with (
+        contextlib.closing(home.popen(command, user="om", stdin=TERMINAL, stdout=TERMINAL, stderr=TERMINAL)) as shell,
+        open(shell.terminal, closefd=False) as screen,
+    ):
+        process = SimpleNamespace(pid=int(screen.readline()))
+        answers = (line for line in map(str.strip, screen) if line in ("ready", "done", "failed"))
+
+        def typed(word):
+            os.write(shell.terminal, f"{word}\n".encode())
+            return next(answers)
+
+        assert next(answers) == "ready"
+        if way == "moved":
+            migrate(home, process, 2)
+        assert is_placed(home, process.pid) == (way == "placed")
+        assert (typed("restart"), typed("fault"), where(home, process)) == ("done", "done", 2)
+        assert typed("interrupt") == "done"
         assert "about to install a signal handler without SA_RESTART" in why_it_came(home, process)
         with pytest.raises(MosixError, match="handler without SA_RESTART"):
             migrate(home, process, 2)
-        assert ask(process, "restart") == "done"
+        assert typed("restart") == "done"
         migrate(home, process, 2)
 
 
