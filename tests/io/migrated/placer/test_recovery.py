@@ -129,7 +129,7 @@ async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None
 
 
 async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> None:
-    async with placer_rig() as rig:
+    async with placer_rig(prelude="from migrated.home import recalls; recalls.RETRY_TIMEOUT_S = 4.0") as rig:
         blocked = f"top=$PWD; {BAR_RESTORE_IN_PLACE}; exec 3<> $top/fifo; echo through >&3; read word <&3; echo $word"
         waits = "until [ -e barred ]; do sleep 0.02; done"
         job = await rig.place(f"echo once >> log; {waits}; bash -c '{blocked}'; cat log", "mkfifo fifo")
