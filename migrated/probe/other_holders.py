@@ -46,7 +46,7 @@ def descriptors_elsewhere(
     """
     for pid in _parents_first(pids, wanted):
         is_checked = False
-        for number, link in _links(pid):
+        for number, link in descriptor_links(pid):
             if link in wanted and (files is None or identity(f"/proc/{pid}/fd/{number}") in files):
                 if not (is_checked := is_checked or is_outside(pid, pids)):
                     break
@@ -65,10 +65,10 @@ def _parents_first(pids: set[int], wanted: set[str]) -> Iterator[int]:
 
 
 def _link_texts(pid: int) -> Iterator[str]:
-    return (link for _, link in _links(pid))
+    return (link for _, link in descriptor_links(pid))
 
 
-def _links(pid: int) -> Iterator[tuple[str, str]]:
+def descriptor_links(pid: int) -> Iterator[tuple[str, str]]:
     """The number and link text of each descriptor of a process; none if it has ended."""
     try:
         directory = os.open(f"/proc/{pid}/fd", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -23,6 +23,7 @@ from migrated.patcher.library import has_shared_glibc, library_code
 from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.fds import SET, Descriptor
 from migrated.probe.maps import Mapping, as_process_gone, read_layout
+from migrated.probe.other_holders import descriptor_links
 from migrated.probe.status import ProcessStatus, stat_fields
 from migrated.probe.tree import Survey
 from migrated.resources.interface.check import Check
@@ -68,13 +69,8 @@ def bypasses_hooks(pid: int, mappings: list[Mapping]) -> bool:
 
 
 def has_any(pid: int, links: Collection[str]) -> bool:
-    """Whether a process has a descriptor with one of these links in /proc.  Raises ProcessGone."""
-    with as_process_gone(pid):
-        for name in os.listdir(f"/proc/{pid}/fd") if links else ():
-            with contextlib.suppress(FileNotFoundError):  # another thread has closed it
-                if os.readlink(f"/proc/{pid}/fd/{name}") in links:
-                    return True
-    return False
+    """Whether a process has a descriptor with one of these links in /proc."""
+    return bool(links) and any(link in links for _, link in descriptor_links(pid))
 
 
 def _polled(pid: int, descriptors: list[Descriptor]) -> list[Descriptor]:
