@@ -94,8 +94,8 @@ def verbs(service) -> Registry:
 
 @pytest.mark.root
 def test_the_surveys_of_a_tick_read_the_descriptors_of_another_process_once(monkeypatch) -> None:
-    read, links = Counter(), other_holders._links
-    monkeypatch.setattr(other_holders, "_links", lambda pid: read.update([pid]) or links(pid))
+    read, links = Counter(), other_holders.descriptor_links
+    monkeypatch.setattr(other_holders, "descriptor_links", lambda pid: read.update([pid]) or links(pid))
     migration = FakeMigration()
     migration.cantmove = lambda pid: survey(pid).reasons
     with contextlib.ExitStack() as stack:
@@ -153,7 +153,7 @@ def test_shared_readings_find_the_same_holders() -> None:
 
 
 def test_a_pipe_that_many_hold_is_looked_for_in_one_of_them(monkeypatch) -> None:
-    read, links = [], other_holders._links
+    read, links = [], other_holders.descriptor_links
     (passed, _), (own, _) = pipes = os.pipe(), os.pipe()
     wanted = {os.readlink(f"/proc/self/fd/{fd}") for fd in (passed, own)}
     with contextlib.ExitStack() as stack:
@@ -163,7 +163,7 @@ def test_a_pipe_that_many_hold_is_looked_for_in_one_of_them(monkeypatch) -> None
             os.close(fd)
         shared, search = SharedReadings(), partial(other_holders.held_elsewhere, {job}, wanted)
         held = shared.run(search)
-        monkeypatch.setattr(other_holders, "_links", lambda pid: read.append(pid) or links(pid))
+        monkeypatch.setattr(other_holders, "descriptor_links", lambda pid: read.append(pid) or links(pid))
         assert shared.run(search) == held
     assert len(held) == len(others.intersection(read)) == 1
 
