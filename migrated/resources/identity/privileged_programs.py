@@ -22,7 +22,7 @@ from migrated.linux.procfs import status_fields
 from migrated.probe.maps import Mapping
 from migrated.probe.status import stat_fields
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.identity.unhooked_programs import bypasses_hooks, has_any, has_unseen_lookups
+from migrated.resources.identity.unhooked_programs import bypasses_hooks, has_ordered, has_unseen_lookups
 
 _GETSID = 124
 _SET_GROUP_ID: Final = stat.S_ISGID | stat.S_IXGRP
@@ -62,7 +62,7 @@ def why_at_home(pid: int, mappings: list[Mapping], forbidden: list[Mapping], ord
         return NO_EXEC_PID
     if gains_privileges(pid):
         return PRIVILEGED_PID
-    is_unordered = has_any(pid, ordered) and bypasses_hooks(pid, mappings)
+    is_unordered = has_ordered(pid, ordered) and bypasses_hooks(pid, mappings)
     return UNHOOKED_PID if is_unordered or has_unseen_lookups(pid) else 0
 
 

@@ -68,9 +68,17 @@ def bypasses_hooks(pid: int, mappings: list[Mapping]) -> bool:
     return any(_NOTE_OF_GO.search(read_memory(pid, start, PAGE_BYTES)) for start in headers)
 
 
-def has_any(pid: int, links: Collection[str]) -> bool:
-    """Whether a process has a descriptor with one of these links in /proc."""
-    return bool(links) and any(link in links for _, link in descriptor_links(pid))
+def has_ordered(pid: int, links: Collection[str]) -> bool:
+    """Whether a process has a TCP or UDP socket, or a descriptor with one of these links in /proc."""
+    return any(
+        link in links or (link.startswith("socket:") and _is_inet(pid, fd)) for fd, link in descriptor_links(pid)
+    )
+
+
+def _is_inet(pid: int, fd: str) -> bool:
+    with contextlib.suppress(OSError):  # another thread has closed it
+        return os.getxattr(f"/proc/{pid}/fd/{fd}", "system.sockprotoname").startswith((b"TCP", b"UDP"))
+    return False
 
 
 def _polled(pid: int, descriptors: list[Descriptor]) -> list[Descriptor]:

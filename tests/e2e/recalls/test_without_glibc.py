@@ -7,7 +7,7 @@ import pytest
 
 from omlab.process import PIPE
 from omprotocol.errors import MosixError
-from tests.e2e.conftest import PROGRAMS, ask, migrate, start
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.recalls.test_recall import where, why_it_came
 from tests.support.tiers import slow
 
@@ -112,3 +112,48 @@ def test_a_new_program_without_a_c_library_comes_home_for_what_has_an_order(
             migrate(home, job, 2)
             home.path_of(f"/tmp/moved-{job.pid}").touch()
         assert job.stdout.readline().decode() == f"{place}\n"
+
+
+SAYS_PLACE = r"""
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+int main(int count, char **words) {
+    char status[4096] = "";
+    if (count > 1) socket(AF_INET, SOCK_STREAM, 0);
+    fread(status, 1, sizeof status - 1, fopen("/proc/self/status", "r"));
+    return puts(strstr(status, "Seccomp:\t2") ? "away" : "home") < 0;
+}
+"""
+STARTS_AWAY = """
+import os, socket, sys
+os.dup2(os.open("/dev/null", 0), 0), print("ready", flush=True)
+while not os.path.exists(f"/tmp/moved-{os.getpid()}"):
+    pass
+if sys.argv[2] == "inherited":
+    (listener := socket.create_server(("127.0.0.1", 0))).set_inheritable(True)
+os.execv(sys.argv[1], sys.argv[1 : 2 + (sys.argv[2] == "own")])
+"""
+
+
+@pytest.mark.needs("musl-gcc")
+@pytest.mark.needs("libc.a")
+@pytest.mark.parametrize(
+    ("compiler", "socket", "place"),
+    [
+        ("musl-gcc", "none", "away"),
+        ("musl-gcc", "own", "home"),
+        ("musl-gcc", "inherited", "home"),
+        ("gcc -static-pie", "own", "home"),
+        ("gcc", "own", "away"),
+        ("gcc", "inherited", "away"),
+    ],
+)
+def test_a_new_program_without_hooks_comes_home_for_a_socket(home, compiler, socket, place):
+    program = "/tmp/says-place-" + compiler.replace(" ", "")
+    command = [*compiler.split(), "-xc", "-", "-o", home.path_of(program)]
+    subprocess.run(command, input=SAYS_PLACE.encode(), check=True)
+    with start(home, PYTHON, "-c", STARTS_AWAY, program, socket, user="om") as job:
+        migrate(home, job, 2)
+        home.path_of(f"/tmp/moved-{job.pid}").touch()
+        assert read_line(job) == place
