@@ -19,6 +19,8 @@ from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _TRIES = 20
+_RETRIES_CPU_S = 0.5
+"""No further try begins after so much CPU time.  One survey of a tree with thousands of mappings can take as long."""
 _SERVER_S = scaled(10.0)
 _PAUSE_S = 0.05
 _END_S, _END_PAUSE_S = 1.0, 0.01
@@ -35,10 +37,10 @@ async def survey_with_retries(pid: int) -> Survey:
     access on network file systems, which can block and so is not part of `survey`.  Raises ProcessGone.
     """
     found = survey(pid, for_move=True)
-    alone = 0
+    alone, until_cpu_s = 0, time.thread_time() + _RETRIES_CPU_S
     for _ in range(_TRIES):
         alone += not (found.members or found.zombies or {CONNECT_IN_PROGRESS, ABOUT_TO_LISTEN} & set(found.reasons))
-        if not found.reasons or alone > 1:
+        if not found.reasons or alone > 1 or time.thread_time() > until_cpu_s:
             break
         await asyncio.sleep(_PAUSE_S)
         found = survey(pid, for_move=True)
