@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from migrated.core.file_locks import LockTarget
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
-from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor_at
 from migrated.deputy.open_writers import OpenWriters, Writer
 from migrated.deputy.remote_calls import hurried, run_in_deputy
@@ -24,6 +23,7 @@ from migrated.inplace.fd_diff import AS_OPENED
 from migrated.linux.procfs import read_mount_ids
 from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.other_holders import identity
 from migrated.ptrace.fd_state import is_same_open_file
@@ -67,7 +67,7 @@ class LockDescriptors:
 
     def _provide(self, pid: int, target: LockTarget, server: int) -> bool:
         deputy, path = self._home.deputies.get(pid), os.fsdecode(target.path)
-        if deputy is None or target.inode in _locked_inodes(server):
+        if deputy is None or _has_lock(server, target.inode):
             return False
         table = {entry.fd: entry for entry in read_descriptors(pid)}
         present = table.pop(target.fd, None)
@@ -78,7 +78,7 @@ class LockDescriptors:
                 self._provided.setdefault((pid, (present.device, present.inode)), _Provided(target.fd, is_new=False))
             return is_usable
         # The body has closed what the deputy has at that number.  A pipe or socket may live on under another number.
-        if present is not None and (present.kind not in ("file", "directory") or present.inode in _locked_inodes(pid)):
+        if present is not None and (present.kind not in ("file", "directory") or _has_lock(pid, present.inode)):
             return False
         if target.fd in deputy.own_fds or (file := identity(f"/proc/{pid}/root{path}"))[1] != target.inode:
             return False
@@ -125,8 +125,14 @@ def _matches(entry: Descriptor, target: LockTarget) -> bool:
     return is_same_file and not (entry.flags ^ target.flags) & AS_OPENED
 
 
-def _locked_inodes(pid: int) -> set[int]:
-    return {identity(f"/proc/{pid}/fd/{lock.fd}")[1] for lock in read_file_locks(pid)}
+def _has_lock(pid: int, inode: int) -> bool:
+    """A file server has hundreds of descriptors, whose locks take far longer to read than their inodes."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+                if identity(f"/proc/{pid}/fd/{fd}")[1] == inode and any(descriptor_locks(pid, int(fd))):
+                    return True
+    return False
 
 
 def _give(deputy: Deputy, target: LockTarget, writer: Writer | None, tracee: Tracee) -> None:
