@@ -51,6 +51,8 @@ class ProgramProfile(NamedTuple):
     """It opens /dev/tty with O_NONBLOCK only to close it again, and ignores an error."""
     polls_cgroup: bool = False
     """It reads files of its cgroup again and again, and its results do not depend on them."""
+    repeats_reads: bool = False
+    """It repeats a read that a signal has ended, unless the handler raises an exception, which may lose data anyway."""
     dispatches_calls: bool = False
     """It may use syscall user dispatch, which Linux shows only from 6.4 on.  So it does not move."""
 
@@ -136,7 +138,7 @@ _ROWS: Final = (
     ("wine(64)?(-preloader)?", ProgramProfile(dispatches_calls=True, can_be_learned=False)),
     # At every start: check_dev_tty in general.c.
     ("bash", ProgramProfile(probes_terminal=True)),
-    ("python[^/]*", ProgramProfile(imports_modules=True)),
+    ("python[^/]*", ProgramProfile(imports_modules=True, repeats_reads=True)),
     _interpreters("python|pypy", b"-W", b"-X"),
     _interpreters("perl", b"-I"),
     _interpreters("ruby", b"-I", b"-r"),

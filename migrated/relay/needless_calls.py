@@ -3,12 +3,16 @@
 They are slow, and a signal can make them fail with EINTR.  If either matters, the tree is recalled as a precaution.
 """
 
+import contextlib
 import math
 import signal
 from collections.abc import Mapping
 from typing import Final
 
+from migrated.core.errors import ProcessGone
 from migrated.linux.clock import now
+from migrated.probe.maps import read_status
+from migrated.probe.status import read_profile
 
 _CALLS_MAX, _PERIOD_S = 5000, 10.0
 """How many such calls a tree may make in one period.  They take about a tenth of it."""
@@ -24,6 +28,15 @@ _HARMLESS_SIGNALS: Final = sum(
 def catches_signals(status: Mapping[str, str]) -> bool:
     """Whether a handler can interrupt the calls of the process that has these fields in /proc/PID/status."""
     return bool(int(status["SigCgt"], 16) & ~_HARMLESS_SIGNALS)
+
+
+def may_abandon_read(pid: int) -> bool:
+    """Whether any handler, even that of Ctrl-C, can make the process give up a read.  False if it has ended."""
+    with contextlib.suppress(ProcessGone):
+        status = read_status(pid)
+        catches = catches_signals(status) or int(status["SigCgt"], 16) >> signal.SIGINT - 1 & 1
+        return bool(catches) and not read_profile(pid).repeats_reads
+    return False
 
 
 class NeedlessCalls:

@@ -26,7 +26,7 @@ from migrated.probe.sockets.state import polled
 from migrated.relay.ends import Post, Source, hung_up
 from migrated.relay.input_order import InputOrder
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
-from migrated.relay.needless_calls import catches_signals
+from migrated.relay.needless_calls import catches_signals, may_abandon_read
 from migrated.relay.reopen import read_nonblocking
 from migrated.relay.socket_ends import SocketSource
 from migrated.wire.messages import Message
@@ -224,7 +224,7 @@ class SharedInput:
 
 def _has_handlers(pid: int) -> bool:
     with contextlib.suppress(ProcessGone):
-        return catches_signals(read_status(pid))
+        return catches_signals(read_status(pid)) or may_abandon_read(pid)
     return False
 
 

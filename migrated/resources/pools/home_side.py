@@ -158,6 +158,9 @@ class HomeSemaphores(HomeSide):
         relay = self.home.relays.find(wanted.relay)
         if relay is None or not isinstance(source := relay.source, GuardedSource):
             return PipeData(wanted.relay, b"")
+        if wanted.may_be_left and relay.must_not_read_ahead and self.home.relays.request_recall():
+            source.put_off()
+            return PipeData(wanted.relay, b"")
         return PipeData(wanted.relay, source.fetch(wanted))
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:

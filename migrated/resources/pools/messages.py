@@ -111,12 +111,14 @@ class PipeWanted(Message, tag="GuardedPipeWanted"):
     """From the host: read up to `count` bytes of a guarded pipe; if that is 0, copy its first bytes and leave them.
 
     `is_awaited`: a poll waits for the answer.  Other requests get no data during a move.
+    `may_be_left`: a signal can end the read before the data has arrived.
     """
 
     is_harmless = True
     relay: int
     count: int
     is_awaited: bool = False
+    may_be_left: bool = False
 
 
 class PipeData(Message, tag="GuardedPipeData"):

@@ -154,6 +154,15 @@ def test_input_is_there_when_the_turn_is_and_has_one_reader(lab, case, expected)
     assert lab.nodes[1].run([PYTHON, "-S", "/tmp/order/inputs.py", *case.split()], user="om").stdout == f"{expected}\n"
 
 
+@pytest.mark.parametrize("how", ["interrupt", "worker"])
+@pytest.mark.parametrize(("program", "place"), [("python3", "away"), ("unknown", "at home")])
+def test_only_a_program_that_repeats_its_reads_takes_shared_input_with_a_handler(lab, how, program, place):
+    home = lab.nodes[1]
+    home.run(["cp", "--no-clobber", PYTHON, f"/tmp/{program}"])
+    command = [f"/tmp/{program}", "-S", "/tmp/order/inputs.py", "abandoned", how]
+    assert home.run(command, user="om").stdout == f"one two {place}\n"
+
+
 @pytest.mark.parametrize(
     ("case", "delay"),
     [

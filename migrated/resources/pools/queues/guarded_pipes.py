@@ -17,6 +17,7 @@ from migrated.probe.blocked_reads import ONCE_READABLE_BYTES, wanted_bytes
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import InputAnswer, PeekedInputRead
+from migrated.relay.needless_calls import may_abandon_read
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.read_on_demand import AnnouncedInput, OnDemand
 from migrated.relay.reopen import read_nonblocking
@@ -138,7 +139,10 @@ class GuardedPipe:
     def _for_blocked_thread(self, count: int) -> PipeWanted:
         if count == ONCE_READABLE_BYTES:  # perhaps only a poll
             count = max((wanted_bytes(pid, self.file, with_polls=False) for pid in self._pids()), default=0)
-        return self._request(count)
+        request = self._request(count)
+        readers = (pid for pid in self._pids() if wanted_bytes(pid, self.file, with_polls=False))
+        request.may_be_left = any(map(may_abandon_read, readers))
+        return request
 
     def _request(self, count: int, *, is_awaited: bool = False) -> PipeWanted:
         self.withdraw_copy()

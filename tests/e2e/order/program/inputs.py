@@ -194,12 +194,25 @@ def polled(how):
     _finish(child, ready, "ready,", first, _hear())
 
 
-def abandoned():
-    """A handler could end the child's read while the data is on its way."""
-    signal.signal(signal.SIGALRM, print)
-    child = _start(lambda: os.read(reader, 3).decode())
-    os.write(writer, b"onetwo")
+def abandoned(how="alarm"):
+    """A handler could end the child's read while the data is on its way.  Python always has one for SIGINT."""
+    if how != "interrupt":
+        signal.signal(signal.SIGALRM, print)
+    lock = multiprocessing.Lock() if how == "worker" else contextlib.nullcontext()
+
+    def work():
+        with lock:
+            _say("reading")
+            return os.read(reader, 3).decode()
+
+    child = _start(work)
+    if how == "alarm":
+        os.write(writer, b"onetwo")
     os.write(ask, b"a")
+    _hear()
+    if how != "alarm":  # the child is to wait in its read
+        time.sleep(0.5)
+        os.write(writer, b"onetwo")
     _finish(child, _hear(), _available().decode())
 
 
