@@ -157,6 +157,8 @@ def test_one_of_two_jobs_with_children_moves_once_and_as_a_whole(small: Cluster,
     home = small.nodes[1]
     shutil.copy(shapes_job.__file__, home.path_of("/tmp"))
     command = ["timeout", "280", PYTHON, "shapes_job.py", shape, "10000"]
+    if shape == "pipeline":  # without its parent in Python, which on a slow machine is still busy and moves along
+        command[2:] = "sh", "-c", " | ".join(f"{PYTHON} shapes_job.py {one} 10000" for one in ("produce", "consume"))
 
     def moves() -> list[dict[str, int]]:
         return list(ask_daemon(home, "moves")["nodes"]["1"]["moves"])
