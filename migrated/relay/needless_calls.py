@@ -32,10 +32,11 @@ def catches_signals(status: Mapping[str, str]) -> bool:
 
 def may_abandon_read(pid: int) -> bool:
     """Whether any handler, even that of Ctrl-C, can make the process give up a read.  False if it has ended."""
+    if read_profile(pid).repeats_reads:
+        return False
     with contextlib.suppress(ProcessGone):
         status = read_status(pid)
-        catches = catches_signals(status) or int(status["SigCgt"], 16) >> signal.SIGINT - 1 & 1
-        return bool(catches) and not read_profile(pid).repeats_reads
+        return catches_signals(status) or bool(int(status["SigCgt"], 16) >> signal.SIGINT - 1 & 1)
     return False
 
 

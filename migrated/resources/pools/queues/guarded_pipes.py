@@ -140,8 +140,8 @@ class GuardedPipe:
         if count == ONCE_READABLE_BYTES:  # perhaps only a poll
             count = max((wanted_bytes(pid, self.file, with_polls=False) for pid in self._pids()), default=0)
         request = self._request(count)
-        readers = (pid for pid in self._pids() if wanted_bytes(pid, self.file, with_polls=False))
-        request.may_be_left = any(map(may_abandon_read, readers))
+        at_risk = filter(may_abandon_read, self._pids())
+        request.may_be_left = any(wanted_bytes(pid, self.file, with_polls=False) for pid in at_risk)
         return request
 
     def _request(self, count: int, *, is_awaited: bool = False) -> PipeWanted:

@@ -12,10 +12,10 @@ def test_costly_surveys_are_not_repeated_twenty_times(monkeypatch):
 
     def costly(pid, **options):
         until_s = time.thread_time() + 0.3
+        surveys.append(survey(pid, **options))
         while time.thread_time() < until_s:
             pass
-        surveys.append(pid)
-        return survey(pid, **options)
+        return surveys[-1]
 
     monkeypatch.setattr(retry, "survey", costly)
     with program(f"end = os.open('/proc/self/fd/0', os.O_PATH)\n{FORK}", at_end=END_OF_CHILD) as root:
