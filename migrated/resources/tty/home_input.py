@@ -57,9 +57,13 @@ class HomeTerminalSource(OnDemand):
                 termios.tcflush(self.fd, termios.TCIFLUSH)
                 self._announce_again()
             elif isinstance(answer, TerminalInputUnread) and not self.ended:
-                with contextlib.closing(self):
-                    self.left_bytes = answer.count
-                    self.put_back()
+                self.left_bytes = answer.count
+                self.finish()
+
+    def finish(self) -> None:
+        """The body has ended: put back the unread input, and read no more.  Its deputy still has the foreground."""
+        with contextlib.closing(self):
+            self.put_back()
 
     def put_back(self) -> None:
         """Return the unread input to the terminal, for its next reader.  The body must not get it any more."""
@@ -96,8 +100,10 @@ class HomeTerminalSource(OnDemand):
             self._announce_again()
         elif self._is_worker() or not is_only_reader(self.fd, self._pids):
             self._later(_SHARED_S, self._announce_again)
-        else:
+        elif self._in_foreground():  # the search for other readers takes milliseconds
             self._send_all()
+        else:
+            self._announce_again()
 
     def _send_all(self) -> None:
         """Send all input, even if less was requested: the bytes of one key must stay together."""

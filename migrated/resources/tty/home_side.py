@@ -180,7 +180,7 @@ class HomeTerminal(HomeSide):
 
     def ending(self, ended: BodyEnded | None) -> AbstractContextManager[None]:
         if (source := self._source) is not None:  # the host of a killed job may report nothing more
-            source.put_back()
+            source.finish()
         return contextlib.nullcontext()
 
     @property
