@@ -150,6 +150,7 @@ def test_a_pipeline_whose_programs_are_on_different_nodes(home: Node, screen: Sc
         assert {state(home, pid) for pid in pipeline} == {"T"}
         screen.type(f"{way}\n")
         screen.expect("answers.py")
+    screen.expect(PROMPT)  # bash names the job before it sends SIGCONT
     home.wait_for(lambda: {state(home, pid) for pid in pipeline} == {"T"}, "the stop of a background reader")
     screen.type("fg\n")
     screen.expect("answers.py")
