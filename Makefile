@@ -42,7 +42,7 @@ test: setup-tests ## the tests that this machine allows, WORKERS files at a time
 	@$(BIN)/python -m compileall -q $(PACKAGES)  # the ordinary user of a virtual node cannot store bytecode
 	$(BIN)/pytest $(SIDE_BY_SIDE) -m "$(MARKED)" $(PYTEST_ARGS)
 
-test-slow: setup-lab ## the tests that repeat others, which the suite leaves out (root, installs)
+test-slow: setup-lab ## the variants and corner cases that the suite leaves out (root, installs)
 	@$(BIN)/python -m tests.support.c_libraries
 	@$(MAKE) --no-print-directory test MARKED=slow
 

@@ -4,5 +4,5 @@ import pytest
 
 
 def slow(*values: object, needs: tuple[str, ...] = ()):
-    """The parameters of a variant that repeats what another variant, or a slower tier, shows."""
+    """The parameters of a variant whose feature another variant, or a slower tier, covers."""
     return pytest.param(*values, marks=[pytest.mark.slow, pytest.mark.needs(*needs)])

@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 TIMING = TIMINGS["short"]
 JOBS = (
     "consumers,fork-exec,signal,wide-checkpoint,counter,0.7:restart,1.2:point,1.8:move,4.5:crash,7.8:return",
-    "make,pipeline,stop-file,wide-checkpoint,1.5:crash,8.6:return",
-    "xargs,pipeline,stop-file,placed,asyncio,wide-checkpoint,0.4:point,2.4:move,4.9:crash,7.0:return",
+    slow("make,pipeline,stop-file,wide-checkpoint,1.5:crash,8.6:return"),
+    slow("xargs,pipeline,stop-file,placed,asyncio,wide-checkpoint,0.4:point,2.4:move,4.9:crash,7.0:return"),
     "fork-pool,large-file,wide,unused-page,0.7:cut,6.4:return",
     slow("consumers,stop-file,wide,0:slow,0.5:home,1:move,2:point,3:crash,8:return"),
     slow("fork-pool,turns-by-semaphore,wide,8:finish"),

@@ -12,7 +12,6 @@ from tests.support.clusters import ask, configure, map_states, own_cluster, star
 from tests.support.fault_lab import PYTHON
 from tests.support.placed_lab import wait_until_placing
 from tests.support.recovery_lab import CHAIN, Chain
-from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 STATE = "/var/lib/openmosix"
@@ -112,7 +111,8 @@ def readdress(node: Node, last_byte: int) -> None:
     node.run(["sh", "-ec", script])
 
 
-@pytest.mark.parametrize("who", [slow("host"), "home"])
+@pytest.mark.slow
+@pytest.mark.parametrize("who", ["host", "home"])
 def test_jobs_go_on_when_a_node_gets_another_address_and_a_third_takes_its_old_one(run_label: str, who: str) -> None:
     with own_cluster(3, f"{run_label}-address", start_daemon=False, real_time=True) as cluster:
         home, host, third = cluster.nodes.values()

@@ -60,6 +60,7 @@ def ordinary_readers(node: Node, least_ticks: int = 0) -> list[int]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_survey_ends_with_its_client(cluster: Cluster, large_tree: int, client: str) -> None:
     home, (number, words) = cluster.nodes[1], CLIENTS[client]

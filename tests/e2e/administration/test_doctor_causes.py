@@ -33,6 +33,7 @@ def lab(run_label: str) -> Iterator[Cluster]:
         print(made.logs())
 
 
+@pytest.mark.slow
 def test_the_wrong_interface(lab: Cluster) -> None:
     node = lab.nodes[2]
     node.run(["sh", "-ec", SECOND_INTERFACE])

@@ -38,6 +38,7 @@ def test_its_cpu_time_is_the_total_over_all_nodes(home: Node) -> None:
         assert f"00:00:{int(listed_s(home, job.pid)):02}" in shown
 
 
+@pytest.mark.slow
 def test_its_cpu_time_outlasts_the_daemon_and_shows_in_any_format(home: Node, cluster: Cluster) -> None:
     with start(home, PYTHON, "-c", WORKER, user="om") as job:
         ask(home, "migrate", pid=job.pid, to=2)
@@ -65,6 +66,7 @@ def test_a_host_lists_it_under_the_name_of_its_user_at_home(home: Node, cluster:
         assert [row["user"] for row in rows if row["home_pid"] == job.pid] == ["om"]
 
 
+@pytest.mark.slow
 @pytest.mark.needs("gdb")
 def test_a_debugger_that_is_gone_at_once_is_told_too(home: Node, screen: Screen) -> None:
     """gdb opens the `maps` of the main thread.  It may detach before the next search for tracers."""
@@ -91,6 +93,7 @@ def test_a_tracer_is_told_and_sees_it_at_the_second_attempt(home: Node, screen: 
         assert float(say(job, "work"))
 
 
+@pytest.mark.slow
 def test_a_profiler_that_only_reads_is_told_and_other_readers_are_not(home: Node, screen: Screen) -> None:
     """`tail` stands for py-spy, which begins by opening the same file."""
     shutil.copy("/usr/bin/tail", home.path_of("/tmp/py-spy"))

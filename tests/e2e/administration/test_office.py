@@ -47,6 +47,7 @@ def test_status_reports_a_failed_reload(office: Cluster) -> None:
     assert ask(node, "node.problems")["reload_error"] == ""
 
 
+@pytest.mark.slow
 def test_a_lent_node_is_listed_as_such(office: Cluster) -> None:
     node = office.nodes[2]
     assert "Permission denied" in node.run(["mosctl", "lend"], user="om", check=False).stderr

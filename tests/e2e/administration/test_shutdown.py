@@ -59,6 +59,7 @@ def test_a_guest_that_cannot_leave_is_named_after_a_bounded_wait(home: Node, hos
         assert ask(process, "check") == "ok"
 
 
+@pytest.mark.slow
 def test_a_guest_leaves_a_host_whose_daemon_was_stopped(home: Node, host: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")

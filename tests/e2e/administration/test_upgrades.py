@@ -99,6 +99,7 @@ def test_moved_and_placed_jobs_run_on_and_come_home(nodes):
             assert home.path_of(f"/tmp/of-{process.pid}").read_text() == "upgraded"
 
 
+@pytest.mark.slow
 def test_a_job_that_its_old_shim_would_make_a_local_guest_is_restored_in_place(nodes):
     """That shim replaces a TCP connection only after a guest shim on its own node has failed."""
     home, host = nodes

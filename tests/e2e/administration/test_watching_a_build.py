@@ -112,6 +112,7 @@ def test_the_timeline_has_each_file_of_a_build_for_its_owner_only(lab: Cluster) 
             assert any(one["program"] == "gcc" for one in seen)
 
 
+@pytest.mark.slow
 def test_the_timeline_follows_a_job_home_and_away_again(lab: Cluster) -> None:
     home = lab.nodes[1]
 

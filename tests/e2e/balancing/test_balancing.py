@@ -144,13 +144,14 @@ def test_workers_that_the_balancer_has_moved_with_their_parent_spread(small: Clu
         assert (ask(pool, "end"), pool.wait()) == ("", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "members"),
     [
         ("pipeline", 3),
-        pytest.param("loader-child", 2, marks=pytest.mark.slow),
-        pytest.param("idle-child", 2, marks=pytest.mark.slow),
-        pytest.param("compressing-child", 3, marks=pytest.mark.slow),
+        ("loader-child", 2),
+        ("idle-child", 2),
+        ("compressing-child", 3),
     ],
 )
 def test_one_of_two_jobs_with_children_moves_once_and_as_a_whole(small: Cluster, shape: str, members: int) -> None:
@@ -195,7 +196,8 @@ def test_a_large_worker_leaves_early_if_many_tasks_are_waiting(small: Cluster) -
     assert worker.cpu_s < 1.0 < 10.0 < worker.queued.left_s
 
 
-@pytest.mark.parametrize("shell", ["dash", pytest.param("bash", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("shell", ["dash", "bash"])
 def test_a_script_leaves_for_each_pipeline_and_starts_its_next_command_at_home(small: Cluster, shell: str) -> None:
     home = small.nodes[1]
     with ExitStack() as ends:

@@ -35,6 +35,7 @@ def run_batch(home: Node, step_s: float) -> None:
     assert sorted(done.stdout.splitlines()) == [f"{number} {JOB_MIB * 256}" for number in range(1, JOBS + 1)]
 
 
+@pytest.mark.slow
 def test_jobs_are_paused_until_they_have_left(home: Node) -> None:
     run_batch(home, STEP_S / 5)
     assert "why='it grows faster than it can be moved" in home.log()

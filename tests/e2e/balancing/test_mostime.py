@@ -41,6 +41,7 @@ def programs_in(report):
     return {one["program"]: one for one in json.loads(report)["data"]["programs"]}
 
 
+@pytest.mark.slow
 def test_two_commands_at_once_each_report_their_own_move_and_recall(home):
     pipes = {"user": "om", "directory": "/tmp", "stdin": PIPE, "stdout": PIPE, "stderr": PIPE}
     for name in "ends.py", "maps.py":
@@ -89,6 +90,7 @@ def test_every_placed_run_of_a_script_is_counted(home):
     assert sum(cause["runs"] for cause in job["causes"] if cause["what"] == "stayed") <= RUNS - job["runs_away"]
 
 
+@pytest.mark.slow
 def test_an_orphan_is_followed_and_its_recall_for_a_lock_names_the_file(home):
     home.path_of("/tmp/locks.py").write_text(WORKER.partition("if sys.argv")[0] + LOCKER)
     command = ["mostime", "--json", "nomig", "sh", "-c", 'exec 3<&0; ("$0" locks.py <&3 &) | cat', sys.executable]
@@ -107,6 +109,7 @@ def test_the_demo_builds_with_the_processors_of_all_nodes(home):
     assert job_count(home, 2) == 4 * int(home.run(["nproc"]).stdout)
 
 
+@pytest.mark.slow
 def test_nproc_counts_no_host_for_jobs_that_would_stay(home):
     def nproc(*command):
         return int(home.run([*command, "mosctl", "nproc"], user="om").stdout)

@@ -7,6 +7,7 @@ from tests.support.clusters import ask, own_cluster, start_daemons, wait_for_map
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
+@pytest.mark.slow
 def test_a_young_job_stays_for_the_link_and_explain_says_so(run_label: str) -> None:
     with own_cluster(2, f"{run_label}-slow-link", start_daemon=False, quota_percent=100) as cluster:
         home, host = cluster.nodes.values()

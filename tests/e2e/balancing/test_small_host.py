@@ -112,6 +112,7 @@ def test_a_job_of_mosrun_that_grows_at_once_comes_home_and_stays(home: Node) -> 
     assert f"process.recalled pid={process.pid} why='its host was running out of memory'" in home.log()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", ["", "os.fork() and os._exit(os.wait()[1] != 0)"], ids=["root", "child"])
 def test_a_job_that_has_just_grown_waits_until_home_has_room(nodes, start: str) -> None:
     """Home has room for the size in the job's last periodic report, but not for its size now."""
@@ -133,6 +134,7 @@ def test_a_job_that_has_just_grown_waits_until_home_has_room(nodes, start: str) 
         assert job.communicate(timeout_s=30)[0] == b"%d\n" % JOB_BYTES
 
 
+@pytest.mark.slow
 def test_a_pool_comes_home_where_its_table_fits_once(nodes) -> None:
     home, host = nodes
     with limited(home, 5 * TABLE_BYTES), waiting(home, POOL.format(flags="MAP_SHARED")) as job:
@@ -142,6 +144,7 @@ def test_a_pool_comes_home_where_its_table_fits_once(nodes) -> None:
         assert job.communicate(b"\n")[0] == b"0\n"
 
 
+@pytest.mark.slow
 def test_a_pool_with_a_private_table_forks_at_home_and_stays_if_its_copies_would_not_fit(home: Node) -> None:
     with limited(home, 5 * TABLE_BYTES), waiting(home, POOL.format(flags="MAP_PRIVATE")) as job:
         fork_on_host(home, job)

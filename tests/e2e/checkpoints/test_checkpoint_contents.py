@@ -14,7 +14,6 @@ from tests.e2e.checkpoints import test_checkpoints
 from tests.e2e.checkpoints.test_checkpoints import ALL_LINES, JOB, REFUSED, Desk, holding
 from tests.e2e.conftest import PYTHON, read_line
 from tests.support.disks import cover_tmp
-from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 desk, held = test_checkpoints.desk, test_checkpoints.held
@@ -69,6 +68,7 @@ def test_a_connection_between_two_jobs_is_refused_at_both_ends(desk: Desk) -> No
     assert "leads out of the job, to port 4712" in desk.save(client.pid, "checkpoint", status=255).stderr
 
 
+@pytest.mark.slow
 def test_a_save_waits_for_a_worker_that_is_leaving(desk: Desk) -> None:
     job = desk.start(*JOB, "pool")
     worker = max(set(desk.processes()) - {job.pid})
@@ -90,6 +90,7 @@ def test_a_job_is_saved_although_its_children_end_during_each_survey(desk: Desk)
     assert "it ended with the checkpoint" in desk.run("mosrun", "--inspect", "saved").stdout
 
 
+@pytest.mark.slow
 def test_a_large_database_is_set_back_without_its_later_journal(desk: Desk) -> None:
     job = desk.start(*JOB, "large_database")
     warning = desk.run("env", LOW_LIMIT, "migrate", str(job.pid), "checkpoint", "saved").stderr
@@ -100,7 +101,8 @@ def test_a_large_database_is_set_back_without_its_later_journal(desk: Desk) -> N
     assert desk.output() == ALL_LINES
 
 
-@pytest.mark.parametrize("file_system", ["xfs", slow("btrfs")])
+@pytest.mark.slow
+@pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
 def test_a_reflink_takes_no_space_and_has_no_limit(home: Node, held: contextlib.ExitStack, file_system: str) -> None:
     def used_bytes() -> int:
         desk.run("sync", "--file-system", ".")

@@ -129,6 +129,7 @@ def test_an_open_database_in_tmp_is_named_at_the_save_and_its_loss_needs_force(d
     assert f"its open database {path} would be a copy" in desk.restart(status=REFUSED).stderr
 
 
+@pytest.mark.slow
 def test_closed_temporary_files_survive_two_reboots_and_the_job_stays_protected(desk: Desk) -> None:
     script = (
         "mkdir -p /tmp/parts$$/in; a=$(mktemp); seq 0 9 >$a; seq 10 19 >/tmp/parts$$/in/b; ln -s in /tmp/parts$$/link; "
@@ -152,6 +153,7 @@ def test_closed_temporary_files_survive_two_reboots_and_the_job_stays_protected(
     assert sorted(path.name for path in desk.path.iterdir()) == ["go-20", "out", "saved.previous"]
 
 
+@pytest.mark.slow
 def test_a_forced_restart_sets_the_tmpdir_back(desk: Desk) -> None:
     script = (
         f"seq 0 19 >$TMPDIR/a; seq 40 59 >$TMPDIR/b; {WAIT}; seq 20 39 >>$TMPDIR/a; mkdir $TMPDIR/new; "
@@ -173,7 +175,7 @@ def test_a_forced_restart_sets_the_tmpdir_back(desk: Desk) -> None:
 
 @pytest.mark.parametrize(
     ("then", "answer", "first_row"),
-    [("chkexit", "--put-back", 0), ("chkexit", "--force", 20), ("checkpoint", "--leave-missing", 20)],
+    [("chkexit", "--put-back", 0), slow("chkexit", "--force", 20), slow("checkpoint", "--leave-missing", 20)],
 )
 def test_the_user_decides_about_a_file_that_is_gone_from_a_common_tmpdir(
     desk: Desk, then: str, answer: str, first_row: int
@@ -210,6 +212,7 @@ def test_a_repeated_redirection_loses_nothing_of_the_log(desk: Desk, first: str)
     assert text(desk, "log") == ALL_LINES
 
 
+@pytest.mark.slow
 def test_a_repeated_redirection_loses_nothing_of_a_large_log(desk: Desk) -> None:
     script = f"exec 3>&1 >log; head -c 65M /dev/zero; echo waiting 20 >&3; exec 3>&-; {UNTIL_GO}; echo end; exit 7"
     desk.end(desk.start("sh", "-c", script))
@@ -281,6 +284,7 @@ def test_what_a_job_shares_is_named_at_its_start(desk: Desk, script: str, said: 
     assert "mosrun --checkpoint saved sh -c '... true ...'" in warning
 
 
+@pytest.mark.slow
 def test_no_boot_restarts_the_first_half_of_a_pipeline(desk: Desk) -> None:
     script = desk.start("sh", "-c", f"mosrun --checkpoint saved sh -c '{WAIT}; echo end' | cat")
     refused = desk.node.run(["omdiscd", "--save-jobs"], check=False)
@@ -297,8 +301,9 @@ def test_a_process_that_the_job_has_detached_is_named(desk: Desk) -> None:
     assert "need --force: it has started the detached process" in desk.save(job.pid, "checkpoint").stderr
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # a shutdown alone may take 300 s
-@pytest.mark.parametrize("count", [2, slow(64)])
+@pytest.mark.parametrize("count", [2, 64])
 def test_jobs_with_one_log_go_on_after_a_shutdown_and_lose_no_line(desk: Desk, count: int) -> None:
     job = "echo $0 began; until [ -e busy ]; do sleep 1; done; until [ -e go-20 ]; do :; done; echo $0 ended"
     start = f"for i in $(seq {count}); do mosrun --checkpoint saved$i sh -c '{job}' $i & done >log 2>/dev/null"
@@ -317,7 +322,8 @@ def test_jobs_with_one_log_go_on_after_a_shutdown_and_lose_no_line(desk: Desk, c
     assert sorted(text(desk, "log").splitlines()) == sorted(lines)
 
 
-@pytest.mark.parametrize("is_later_and_away", [False, slow(True)])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_later_and_away", [False, True])
 def test_a_job_that_cannot_be_saved_says_so_before_its_first_save(desk: Desk, is_later_and_away: bool) -> None:
     job = desk.start("sh", "-c", 'exec "$@" 2>log', "sh", *MOSRUN, PYTHON, "-c", WATCHER)
     if is_later_and_away:
@@ -345,7 +351,8 @@ def test_no_other_job_can_take_the_file_of_a_running_job(desk: Desk) -> None:
     assert (desk.listed()["pid"], (desk.path / "started").exists()) == (job.pid, False)
 
 
-@pytest.mark.parametrize("prefix", ["", slow("exec")])
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", ["", "exec"])
 def test_a_hangup_saves_the_job_and_the_boot_waits_for_its_files(desk: Desk, prefix: str) -> None:
     """With `exec` the job leads its session, as under `ssh -t`."""
     (desk.path / "input").write_bytes(bytes(range(60)))

@@ -214,6 +214,7 @@ def test_a_restart_on_another_node_with_other_clocks_and_a_new_program(
     assert "has been restarted from it before" in other.restart(status=REFUSED).stderr
 
 
+@pytest.mark.slow
 def test_a_job_whose_pid_is_taken_keeps_it_and_can_be_saved_again(desk: Desk, held: contextlib.ExitStack) -> None:
     job = desk.start(*JOB, "clocks", "pool", "lock")
     desk.end(job)
@@ -253,6 +254,7 @@ def test_a_pipeline_is_saved_periodically(desk: Desk) -> None:
     assert (desk.path / "sum").read_text().split()[0] == hashlib.sha256(numbers.encode()).hexdigest()
 
 
+@pytest.mark.slow
 def test_input_from_outside_needs_consent_and_signals_reach_the_job(desk: Desk) -> None:
     job = desk.start("sh", "-c", "echo waiting 20; exec cat", stdin=PIPE)
     assert "whose data its end would lose" in desk.save(job.pid, "chkexit", status=255).stderr
@@ -290,6 +292,7 @@ def test_a_restart_on_a_terminal_shows_its_progress_and_passes_on_ctrl_c(desk: D
         assert run.wait() == 5
 
 
+@pytest.mark.slow
 def test_memory_that_changes_during_a_periodic_save_is_stored_as_it_was_last(desk: Desk) -> None:
     job = desk.start(*JOB, "large")
     with holding(desk.node, "home-saved-early") as reached:
@@ -403,6 +406,7 @@ def test_a_job_goes_on_after_a_shutdown(desk: Desk, is_repeated: bool) -> None:
     node.wait_for(lambda: not desk.listed(), "its removal from the list")
 
 
+@pytest.mark.slow
 def test_a_batch_job_is_saved_at_a_shutdown_and_left_to_its_queue(desk: Desk) -> None:
     job = desk.start("env", "SLURM_JOB_ID=1", "mosrun", "--checkpoint", "saved", *JOB)
     desk.saver()
@@ -420,6 +424,7 @@ def test_a_batch_job_is_saved_at_a_shutdown_and_left_to_its_queue(desk: Desk) ->
     assert (sorted(one.wait() for one in both), desk.output()) == ([7, REFUSED], ALL_LINES)
 
 
+@pytest.mark.slow
 def test_a_job_whose_end_cannot_be_hidden_runs_on_and_its_user_is_told(desk: Desk, held: contextlib.ExitStack) -> None:
     job = desk.start("sh", "-c", f"mosrun --checkpoint saved {' '.join(JOB)}; exit $?")
     desk.saver()
@@ -440,6 +445,7 @@ def test_a_job_whose_end_cannot_be_hidden_runs_on_and_its_user_is_told(desk: Des
     assert "--force" in desk.restart(status=REFUSED).stderr
 
 
+@pytest.mark.slow
 def test_a_job_that_a_shutdown_cannot_end_is_listed_but_not_restarted(desk: Desk) -> None:
     job = desk.start("mosrun", "--checkpoint", "saved", *JOB, stdin=PIPE)
     saver = desk.saver()

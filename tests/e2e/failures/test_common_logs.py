@@ -75,11 +75,13 @@ def test_the_job_goes_on_at_home(lab: FaultLab, kind: str) -> None:
         lab.home.wait_for(lambda: not outlook(lab.home, pid)["where"], "its recovery")
 
 
+@pytest.mark.slow
 def test_a_job_that_comes_home_has_all_its_lines(lab: FaultLab) -> None:
     with logging_job(lab, LOGS["one-offset"]) as pid:
         ask(lab.home, "migrate", pid=pid, to="home")
 
 
+@pytest.mark.slow
 def test_a_job_that_ends_away_has_all_its_lines(lab: FaultLab) -> None:
     with logging_job(lab, LOGS["followed"]):
         pass

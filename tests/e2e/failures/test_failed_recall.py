@@ -109,6 +109,7 @@ def test_a_job_that_cannot_receive_a_descriptor_waits(home: Node, screen: Screen
     assert "status 0" in screen.expect(PROMPT)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("barred")
 def test_a_job_for_which_another_user_waits_is_ended(home: Node, screen: Screen) -> None:
     home.path_of("/tmp/maps.py").write_text(MAPS)

@@ -50,6 +50,7 @@ def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab
         program.ends()
 
 
+@pytest.mark.slow
 def test_a_host_that_accepts_and_starts_no_shim_leaves_it_at_home(lab: FaultLab) -> None:
     with Program(lab, "accepted") as program:
         with held(lab.host, "guest-offered") as accepted:
@@ -123,6 +124,7 @@ def test_a_body_without_effects_is_discarded(lab: FaultLab) -> None:
         program.ends()
 
 
+@pytest.mark.slow
 def test_a_start_that_home_has_given_up_ends_on_the_host(lab: FaultLab) -> None:
     with Program(lab.at_home_on(3), "given-up") as program, held(lab.host, "guest-ran") as reached:
         mover = program.move()
@@ -245,7 +247,8 @@ def answer_on(client: socket.socket) -> dict:
         return next(line for line in map(json.loads, lines) if "ok" in line)
 
 
-@pytest.mark.parametrize("step", ["home-finished", slow("home-over")])
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["home-finished", "home-over"])
 def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab, step: str) -> None:
     with Program(lab, "met") as program, socket.socket(socket.AF_UNIX) as second:
         assert program.move().result().returncode == 0
@@ -316,6 +319,7 @@ def test_many_move_at_once(lab: FaultLab) -> None:
             program.ends(status)
 
 
+@pytest.mark.slow
 def test_an_unwritable_journal_stops_the_move_and_not_the_process(lab: FaultLab) -> None:
     journal = lab.home.path_of("/var/lib/openmosix/journal")
     journal.mkdir(mode=0o700, exist_ok=True)
@@ -353,6 +357,7 @@ def test_an_unreachable_guest_is_frozen_and_resumes_when_home_is_back(lab: Fault
         program.ends()
 
 
+@pytest.mark.slow
 def test_a_move_may_take_longer_than_lease_and_grace_time(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     with Program(brief, "on", tree=True) as going_on, Program(brief, "back") as coming_home:
@@ -372,6 +377,7 @@ def test_a_move_may_take_longer_than_lease_and_grace_time(lab: FaultLab) -> None
             program.ends()
 
 
+@pytest.mark.slow
 def test_a_guest_out_of_reach_for_too_long_ends_on_both_sides(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     with Program(brief, "cut") as program:

@@ -17,6 +17,7 @@ public class Waits {
 """
 
 
+@pytest.mark.slow
 def test_it_neither_recalls_them_nor_waits_for_a_silent_host(run_label: str) -> None:
     with recovery_lab(f"{run_label}-jvm", "", "") as lab:
         home = lab.home

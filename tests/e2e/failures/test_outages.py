@@ -119,6 +119,7 @@ os._exit(7)
 """
 
 
+@pytest.mark.slow
 def test_a_job_that_ends_during_an_outage_delivers_output_and_status(lab: FaultLab) -> None:
     with start(lab.home, PYTHON, "-c", LAST_WORDS, stdin=PIPE) as process:
         migrate(lab.home, process, 2)

@@ -94,6 +94,7 @@ def test_a_job_is_recovered_if_its_host_crashes_before_confirming_the_move(
     assert losses(rare.home) == (recovered + 1, lost)
 
 
+@pytest.mark.slow
 def test_a_late_confirmation_of_the_move_does_not_keep_a_job_from_getting_points(lab: FaultLab) -> None:
     with Chain(lab.home, "late") as chain:
         with held(lab.host, "guest-running"):
@@ -104,6 +105,7 @@ def test_a_late_confirmation_of_the_move_does_not_keep_a_job_from_getting_points
         chain.ends()
 
 
+@pytest.mark.slow
 def test_a_job_that_has_printed_keeps_its_point_while_it_waits_for_a_file(rare: FaultLab) -> None:
     with Chain(rare.home, "stalled") as chain:
         chain.move()
@@ -115,6 +117,7 @@ def test_a_job_that_has_printed_keeps_its_point_while_it_waits_for_a_file(rare: 
         chain.ends()
 
 
+@pytest.mark.slow
 def test_a_job_that_has_printed_keeps_its_point_while_its_lease_has_lapsed(rare: FaultLab) -> None:
     with Chain(rare.home, "lapsed") as chain:
         chain.move()
@@ -164,6 +167,7 @@ def test_a_handled_signal_that_arrives_during_a_recovery_is_delivered(rare: Faul
         chain.ends()
 
 
+@pytest.mark.slow
 def test_the_shim_of_the_last_return_does_not_count_as_a_reader_of_the_input(rare: FaultLab) -> None:
     with Chain(rare.home, "again") as chain:
         chain.move()
@@ -226,6 +230,7 @@ def test_a_file_server_without_a_host_does_not_outlive_its_shim(rare: FaultLab) 
         chain.was_killed()
 
 
+@pytest.mark.slow
 def test_mosctl_recover_does_not_wait_for_a_silent_host(rare: FaultLab) -> None:
     with Chain(rare.home, "asked") as chain:
         recover = ["mosctl", "recover", str(chain.pid)]
@@ -242,6 +247,7 @@ def test_mosctl_recover_does_not_wait_for_a_silent_host(rare: FaultLab) -> None:
     rare.wait_for_map()
 
 
+@pytest.mark.slow
 def test_a_recovery_closes_no_file_that_the_job_is_writing(lab: FaultLab) -> None:
     folder = lab.home.run(["mktemp", "-d"]).stdout.strip()
     script = f"cd {folder}; exec 3>early; echo ready; read go; exec 4>late; echo open; read go; echo end >&4"
@@ -260,6 +266,7 @@ def test_a_recovery_closes_no_file_that_the_job_is_writing(lab: FaultLab) -> Non
     lab.wait_for_map()
 
 
+@pytest.mark.slow
 def test_mosctl_recover_on_the_terminal_of_the_job_reports_once(rare: FaultLab) -> None:
     script = 'sleep 600 </dev/null >/dev/null 2>&1 & echo $!; read go; mosctl recover $!; kill $!; echo "the end"'
     streams = {"stdin": TERMINAL, "stdout": TERMINAL, "stderr": TERMINAL}
@@ -364,6 +371,7 @@ def silent_host(lab: FaultLab) -> Iterator[None]:
     lab.wait_for_map()
 
 
+@pytest.mark.slow
 def test_a_job_whose_output_its_shell_continues_is_recovered(rare: FaultLab) -> None:
     """The body dies with its shim, and the FUSE proxy may still pass on the close of that file."""
     script = 'echo head; sh -c "$0" <&3 3<&- & exec 3<&-; echo $! >&2; wait $!; echo tail $?'
@@ -421,6 +429,7 @@ def test_a_file_that_a_job_has_closed_can_be_executed_while_it_is_away(rare: Fau
         assert process.wait() == 0
 
 
+@pytest.mark.slow
 def test_a_job_is_recovered_into_the_program_of_its_point(rare: FaultLab) -> None:
     program = """import os, threading, time
 threading.Thread(target=threading.Event().wait, daemon=True).start()
@@ -444,6 +453,7 @@ os.execv("/bin/bash", ["bash", "-c", "until test -e /tmp/end-$$; do :; done; exi
         assert process.wait() == 7
 
 
+@pytest.mark.slow
 def test_a_job_is_recovered_after_its_deputy_has_closed_a_file(rare: FaultLab) -> None:
     with having_written_a_program(rare) as (process, where):
         assert "/program" not in rare.home.run(["ls", "-l", f"/proc/{process.pid}/fd"]).stdout
@@ -500,6 +510,7 @@ def test_a_signal_ends_a_job_on_a_lost_host_and_its_files_stay(rare: FaultLab, s
         assert (directory / "out/result").read_text() == "only\n"
 
 
+@pytest.mark.slow
 def test_the_user_of_a_waiting_job_is_told_on_the_controlling_terminal(lab: FaultLab) -> None:
     script = "import socket, time; kept = socket.socketpair(); open('/tmp/waits', 'w'); time.sleep(600)"
     shell = ["sh", "-c", '"$@" < /dev/null > /dev/null 2>&1 & echo "job $!."; wait $!', "sh", PYTHON, "-c", script]
@@ -529,7 +540,8 @@ def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(
         assert pool.wait() == 0
 
 
-@pytest.mark.parametrize("kind", ["pool", slow("multiprocess"), slow("executor"), slow("joblib")])
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["pool", "multiprocess", "executor", "joblib"])
 def test_the_workers_of_a_pool_repeat_their_short_tasks(lab: FaultLab, kind: str) -> None:
     with _pool_with_workers_away(lab, kind, *AS_IF_WIDE, results="equal") as (pool, workers):
         _until_tasks_are_logged(lab, workers)
@@ -539,6 +551,7 @@ def test_the_workers_of_a_pool_repeat_their_short_tasks(lab: FaultLab, kind: str
         assert pool.wait() == 0
 
 
+@pytest.mark.slow
 def test_a_worker_stops_if_a_repeated_task_gives_another_result(lab: FaultLab) -> None:
     with _pool_with_workers_away(lab, "pool", *AS_IF_WIDE, results="random") as (pool, workers):
         _until_tasks_are_logged(lab, workers)
@@ -554,6 +567,7 @@ def test_a_worker_stops_if_a_repeated_task_gives_another_result(lab: FaultLab) -
         assert b"True done" in _read_until(pool.terminal, b"done")
 
 
+@pytest.mark.slow
 def test_a_worker_says_so_if_it_ends_before_it_has_repeated_its_tasks(lab: FaultLab) -> None:
     with _pool_with_workers_away(lab, "pool", *AS_IF_WIDE, results="equal") as (pool, workers):
         _until_tasks_are_logged(lab, workers)
@@ -612,6 +626,7 @@ def _until_tasks_are_logged(lab: FaultLab, workers: list[int]) -> None:
     lab.home.wait_for(have_old_points, "their points")
 
 
+@pytest.mark.slow
 def test_a_recovered_worker_shares_its_unchanged_pages_with_its_parent(lab: FaultLab) -> None:
     lab.home.path_of("/tmp/forked_data.py").write_bytes((PROGRAMS / "forked_data.py").read_bytes())
     with start(lab.home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
@@ -623,6 +638,7 @@ def test_a_recovered_worker_shares_its_unchanged_pages_with_its_parent(lab: Faul
         assert own_mb(lab.home, pid) < 50
 
 
+@pytest.mark.slow
 def test_the_user_of_a_stuck_pool_is_told_how_to_end_it(rare: FaultLab) -> None:
     with _pool_with_workers_away(rare, "pool") as (pool, workers):
         command = f"kill -9 -{pool.pid}"

@@ -34,6 +34,7 @@ def stop_server(lab: FaultLab, program: Program) -> int:
     return server
 
 
+@pytest.mark.slow
 def test_a_guest_that_waits_for_home_can_be_killed_where_it_is(lab: FaultLab) -> None:
     with Program(lab, "stopped") as program:
         assert program.move().result().returncode == 0

@@ -105,6 +105,7 @@ def jobs(run_label: str) -> Iterator[dict[str, StalledJob]]:
         lab.wait_clean()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STALLS)
 def test_the_job_goes_on_once(jobs: dict[str, StalledJob], name: str) -> None:
     (program, release), stall = jobs[name], STALLS[name]

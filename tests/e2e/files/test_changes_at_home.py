@@ -206,7 +206,7 @@ def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: No
     ("how", "use"),
     [
         ("moved", "os.pread(fd, 1, size)"),
-        ("placed", "os.stat('file')"),
+        slow("placed", "os.stat('file')"),
         ("placed", "os.pwrite(fd, b'x', 0)"),
         slow("placed", "os.pread(fd, 1, size)"),
         slow("moved", "os.stat('file')"),
@@ -217,7 +217,9 @@ def test_so_does_a_job_in_which_another_thread_uses_that_file(home: Node, how: s
     assert follow(home, how, FOLLOWS_TWICE, use) == "[]\n"
 
 
-@pytest.mark.parametrize("grow", ["os.pwrite(fd, b'x', n)", "os.ftruncate(fd, n)", "os.posix_fallocate(fd, 0, n)"])
+@pytest.mark.parametrize(
+    "grow", ["os.pwrite(fd, b'x', n)", slow("os.ftruncate(fd, n)"), slow("os.posix_fallocate(fd, 0, n)")]
+)
 def test_threads_that_make_their_own_file_grow_stay_away(home: Node, grow: str) -> None:
     with python(home, new_directory(home, "/tmp"), "moved") as job:
         ask(job, "(fd := os.open('file', os.O_CREAT | os.O_RDWR))")

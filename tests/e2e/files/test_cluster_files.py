@@ -263,6 +263,7 @@ def test_finding_a_later_file_invalidates_earlier_negative_lookups(everywhere: C
         assert process.wait(60) == 0
 
 
+@pytest.mark.slow
 def test_no_access_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
     other.path_of("/tmp/large").write_bytes(bytes(1 << 20))  # a small file would be sent with the reply to open
@@ -279,7 +280,8 @@ def test_no_access_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
     home.wait_for(lambda: says(home, "cat /mfs/2/tmp/which") == "node 2", "the files of node 2")
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, slow(signal.SIGTERM)])
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: int) -> None:
     home, host = everywhere.nodes[1], everywhere.nodes[2]
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:

@@ -51,6 +51,7 @@ def test_a_placed_walker_finds_no_node(lab: PlacedLab) -> None:
     assert found.splitlines() == ["/mfs", "/run/openmosix/mnt", "/run/openmosix/mnt/mfs", "node 2"]
 
 
+@pytest.mark.slow
 def test_a_job_placed_after_a_restart_of_the_host_s_daemon_gets_no_dead_mount(lab: PlacedLab) -> None:
     restart_host(lab, "")
     assert placed_shell_says(lab, f"cat /mfs/1/tmp/which {WHICH}") == "node 1\nnode 2"
@@ -73,6 +74,7 @@ def test_a_jail_is_replaced_when_its_host_s_mount_comes_late(lab: PlacedLab) -> 
     assert placed_shell_says(lab, f"cat {WHICH}") == "node 2"
 
 
+@pytest.mark.slow
 def test_a_job_that_uses_mfs_comes_home_from_a_host_without_it(lab: PlacedLab) -> None:
     restart_host(lab, "enabled = false\n")
     assert placed_shell_says(lab, f"cat {WHICH}") == "node 1"

@@ -124,7 +124,7 @@ HOLDER = "struct.unpack('hhqqi4x', fcntl.fcntl({}, {}, struct.pack('hhqqi4x', fc
 """For an open file, and F_GETLK or F_OFD_GETLK."""
 
 
-@pytest.mark.parametrize(("moved", "command"), [("holder", 5), ("asker", 5), ("asker", 36)])
+@pytest.mark.parametrize(("moved", "command"), [("holder", 5), ("asker", 5), slow("asker", 36)])
 def test_the_holder_of_a_record_lock_is_named(home: Node, moved: str, command: int) -> None:
     with start(home, PYTHON, "/tmp/evaluator.py") as holder, start(home, PYTHON, "/tmp/evaluator.py") as asker:
         opened = f"import fcntl; file = open('/tmp/named-{holder.pid}', 'a')"

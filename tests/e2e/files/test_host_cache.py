@@ -63,6 +63,7 @@ def test_neither_a_change_that_leaves_the_times_nor_a_damaged_cache_shows(cluste
         assert ask(second, DIGEST) == digest
 
 
+@pytest.mark.slow
 @pytest.mark.needs("fsfreeze")
 def test_a_job_reads_and_comes_home_while_the_disk_of_the_cache_stands(cluster: Cluster, data: bytes) -> None:
     home, host = cluster.nodes[1], cluster.nodes[2]

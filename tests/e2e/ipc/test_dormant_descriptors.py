@@ -59,7 +59,7 @@ def test_a_worker_that_uses_none_stays_away_and_takes_nothing_from_its_parent(ho
     [
         ("os.eventfd_read(counter)", "5"),
         ("(poll := select.poll()).register(counter, 1); len(poll.poll(0))", "1"),
-        ("select.select([counter], [], [], 0)[0] == [counter]", "True"),
+        slow("select.select([counter], [], [], 0)[0] == [counter]", "True"),
         slow(
             "subprocess.call(['python3', '-ISc', f'import os; os._exit(os.eventfd_read({counter}))'], "
             "pass_fds=[counter])",
@@ -70,10 +70,10 @@ def test_a_worker_that_uses_none_stays_away_and_takes_nothing_from_its_parent(ho
         slow("(own := select.epoll()).register(counter, 1); len(own.poll(0))", "1"),
         slow("loop.modify(shared, select.EPOLLOUT); len(loop.poll(0))", "1"),
         ("os.major(os.stat(f'/dev/fd/{device}').st_rdev)", "10"),
-        ("os.major(os.fstat(os.open(f'/dev/fd/{device}', os.O_RDWR)).st_rdev)", "10"),
+        slow("os.major(os.fstat(os.open(f'/dev/fd/{device}', os.O_RDWR)).st_rdev)", "10"),
         slow("os.major(os.fstat(device).st_rdev)", "10"),
         slow("libc.timerfd_gettime(timer, times := (ctypes.c_long * 4)()); times[0]", "7"),
-        ("os.dup2(os.open('/dev/zero', 0), counter); sum(len(os.read(counter, 1)) for _ in range(99999))", "99999"),
+        slow("os.dup2(os.open('/dev/zero', 0), counter); sum(len(os.read(counter, 1)) for _ in range(99999))", "99999"),
         slow(
             "a, b = socket.socketpair(); socket.send_fds(a, [b'x'], [counter]); "
             "os.eventfd_read(*socket.recv_fds(b, 1, 1)[1])",

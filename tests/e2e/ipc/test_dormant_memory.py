@@ -22,6 +22,7 @@ SHARED_MAPPINGS = (
 )
 
 
+@pytest.mark.slow
 def test_a_worker_that_touches_none_moves_on_and_gets_the_same_memory_back(home: Node) -> None:
     with family(home, "pipe", EVERY_KIND) as job:
         job.ask("import subprocess; helper = subprocess.Popen('cat', stdin=-1, stdout=-1); 0")

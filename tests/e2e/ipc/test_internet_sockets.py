@@ -19,6 +19,7 @@ def job(home: Node) -> Iterator[NodeProcess]:
         yield process
 
 
+@pytest.mark.slow
 def test_what_a_host_cannot_do_brings_it_home_with_its_sockets_and_keeps_it_there(home: Node, job: NodeProcess) -> None:
     at_home = ask(job, NAMESPACE)
     ask(job, "server = socket.create_server(('127.0.0.1', 0)); u = socket.socket(type=socket.SOCK_DGRAM); 0")

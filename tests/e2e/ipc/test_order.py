@@ -25,6 +25,7 @@ def test_home_is_told_only_after_the_deed(home: Node, deed: str, channel: str) -
     assert home.run([PYTHON, "/tmp/teller.py", deed, channel], user="om").stdout == "0\n"
 
 
+@pytest.mark.slow
 def test_a_timeout_still_ends_before_another_threads_later_deadline(home: Node) -> None:
     """poll has a relative timeout, which pauses during a move; sleep and a lock's timeout wait for an absolute time."""
     with start(home, PYTHON, "/tmp/evaluator.py") as job:

@@ -64,6 +64,7 @@ def test_a_tree_stays_while_a_file_is_in_flight_between_its_processes(home: Node
         _end(job)
 
 
+@pytest.mark.slow
 def test_moves_keep_flags_options_and_names(home: Node) -> None:
     with start(home, PYTHON, "/tmp/settings.py", user="om") as parent:
         child = read_line(parent)

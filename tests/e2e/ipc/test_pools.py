@@ -96,6 +96,7 @@ def _inflict(fault: str, cluster: Cluster, main: int, worker: int) -> None:
                 home.wait_for(resets, "a reset")
 
 
+@pytest.mark.slow
 def test_a_wide_queue_behaves_as_at_home_and_its_lock_stays_there(cluster: Cluster) -> None:
     home, host = cluster.nodes[1], cluster.nodes[2]
     with contextlib.closing(start(home, *AS_IF_WIDE, PYTHON, "/tmp/queue_cases.py", user="om")) as job:

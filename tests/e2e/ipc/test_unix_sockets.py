@@ -63,6 +63,7 @@ def test_a_connect_away_has_the_outcome_and_the_pid_that_it_has_at_home(home: No
         assert ask(client, NAMESPACE) == away
 
 
+@pytest.mark.slow
 def test_no_connection_is_refused_because_the_client_is_moved(home: Node) -> None:
     home.run(["mkdir", "-p", "/tmp/many"], user="om")
     with (

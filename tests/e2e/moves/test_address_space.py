@@ -48,6 +48,7 @@ def test_terabytes_without_access_move_in_every_direction(cluster: Cluster, home
             assert ask(process, "os.kill(child, signal.SIGUSR1), os.wait()[1]") == "(None, 0)"
 
 
+@pytest.mark.slow
 @pytest.mark.needs("valgrind")
 def test_valgrind_moves_as_its_refusal_advises(home: Node) -> None:
     command = "prlimit", "--nofile=1024:", "valgrind", "-q", "--error-exitcode=9"

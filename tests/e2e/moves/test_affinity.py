@@ -86,9 +86,9 @@ def steer(home: Node, pid: int | str) -> str:
     ("way", "step"),
     [
         ((3,), "home-ready"),
-        ((2, 3), "home-onward-ready"),
+        slow((2, 3), "home-onward-ready"),
         ((2, 3), "home-onward-committed"),
-        ((2, "home"), "home-returning"),
+        slow((2, "home"), "home-returning"),
         ((2, "home"), "home-refilled"),
     ],
 )
@@ -106,7 +106,7 @@ def test_settings_that_are_changed_during_a_move_are_kept(
     home.wait_for(lambda: ask(job, SETTINGS) == expected, "the changes in the process")
 
 
-@pytest.mark.parametrize("node", [3, "home"])
+@pytest.mark.parametrize("node", [slow(3), "home"])
 def test_settings_that_are_changed_just_before_a_move_are_kept(home: Node, job: NodeProcess, node: int | str) -> None:
     migrate(home, job, 2)
     ask(job, "__import__('resource').setrlimit(1, (1 << 30, 1 << 31))")

@@ -42,6 +42,7 @@ def move(home: Node, process: NodeProcess, to: int) -> dict:
     return report
 
 
+@pytest.mark.slow
 def test_memory_shrinks_on_its_way_out_on_and_back_unless_its_home_forbids_that(lab: Cluster) -> None:
     home, _, strict = nodes = list(lab.nodes.values())
     clusters.configure(strict, SETTINGS + "compress_memory = false\n")

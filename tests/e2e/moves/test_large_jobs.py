@@ -28,7 +28,7 @@ def where(home: Node, job: NodeProcess) -> str:
     return home.path_of(f"/run/openmosix/hpc/pid/{job.pid}/where").read_text().strip()
 
 
-@pytest.mark.parametrize(("kind", "count"), [("thread", 300), ("mapped_file", 200), slow("pipe", PIPES_MAX - 8)])
+@pytest.mark.parametrize(("kind", "count"), [slow("thread", 300), ("mapped_file", 200), slow("pipe", PIPES_MAX - 8)])
 def test_a_large_job_moves_and_comes_home(home: Node, kind: str, count: int) -> None:
     with job_of(home, kind, count) as job:
         assert ask(job, "") == "ok"

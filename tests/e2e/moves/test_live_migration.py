@@ -17,7 +17,6 @@ from omlab.process import PIPE
 from tests.e2e.conftest import PROGRAMS, ask, start
 from tests.support.fault_lab import held
 from tests.support.forked_data import own_mb
-from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -111,6 +110,7 @@ def test_a_child_that_was_forked_away_gets_none_of_its_parents_precopied_pages(h
         )
 
 
+@pytest.mark.slow
 def test_precopied_pages_are_sent_again_if_the_deputy_must_execute_another_file(home):
     with start(home, "sh", "-c", f"echo ready; read go; exec {PYTHON} /tmp/memory.py", user="om") as process:
         move(home, process, 2)
@@ -132,7 +132,8 @@ def test_pages_that_a_tree_shares_travel_once_between_hosts_and_are_copied_at_ho
     assert ask(process, "check") == "ok"
 
 
-@pytest.mark.parametrize("step", [slow("home-round"), "home-precopied"])
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["home-round", "home-precopied"])
 def test_memory_that_is_rewritten_during_the_rounds_is_sent_again_once(home, holder, step):
     process = holder("random 48")
     for to in TOUR if step == "home-precopied" else TOUR[:1]:
@@ -148,6 +149,7 @@ def test_memory_that_is_rewritten_during_the_rounds_is_sent_again_once(home, hol
         assert report["stop_and_copy"] == "it writes its memory faster than the link carries it"
 
 
+@pytest.mark.slow
 def test_the_kernel_finds_all_pages_as_soon_as_the_process_runs(home):
     """It does not wait for a missing page in a priority-inheritance futex, a robust list or a core dump."""
     built = home.path_of("/tmp/resident")
@@ -178,6 +180,7 @@ def test_forked_data_is_sent_once_and_stays_shared_at_home(home):
         assert own_mb(home, parent.pid, *pids) < 1.5 * before_mb
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not os.path.exists("/sys/kernel/mm/ksm/run"), reason="needs a kernel with KSM")
 def test_forked_data_may_be_merged_only_on_a_host_that_allows_it_and_runs_ksm(cluster):
     """Node 2 has `merge_pages`.  Only the nodes' view of the switch is changed, and not the machine's kernel."""
@@ -216,6 +219,7 @@ def refusal(home, process, to):
     return done.stderr
 
 
+@pytest.mark.slow
 def test_pages_that_only_siblings_share_keep_a_tree_where_it_is(home, holder):
     at_home, away = holder("random 48", "fork", "fork", "fork", "rewrite"), holder()
     assert "shares memory since a fork" in refusal(home, at_home, 2)
@@ -251,6 +255,7 @@ def without_tracking(home):
         switches[0].parent.rmdir()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not kernel_features.has(Feature.PAGEMAP_SCAN), reason="needs Linux 6.7 or later")
 @pytest.mark.parametrize("arguments", [[], ["child"]], ids=["process", "tree"])
 def test_a_stack_pointer_at_the_start_of_a_page_costs_home_no_copy(home, arguments):
@@ -296,7 +301,8 @@ def test_ctrl_c_before_the_commit_calls_the_move_off(home, holder):
     assert ask(process, "check") == "ok"
 
 
-@pytest.mark.parametrize("origin", [1, slow(2)])
+@pytest.mark.slow
+@pytest.mark.parametrize("origin", [1, 2])
 def test_a_refused_connection_for_the_memory_ends_the_move_at_once(cluster, home, holder, origin):
     process, sender = holder("random 1"), cluster.nodes[origin]
     refuse = f"ip daddr {cluster.nodes[3].address} tcp flags syn reject with tcp reset"
@@ -322,6 +328,7 @@ def test_a_terminal_shows_the_round_and_the_bytes_left(screen, holder):
     screen.expect("status=0")
 
 
+@pytest.mark.slow
 def test_the_loss_of_the_next_host_in_a_round_leaves_it_on_its_host(cluster, home, holder):
     process, target = holder("random 40"), cluster.nodes[3]
     move(home, process, 2)

@@ -45,6 +45,7 @@ def test_a_process_migrates_on_from_host_to_host(home: Node, cluster: Cluster, u
         assert process.wait() == 5
 
 
+@pytest.mark.slow
 def test_a_child_that_was_forked_away_comes_home_in_place_and_can_leave_alone(home: Node) -> None:
     with start(home, "sh", "-c", f"{PYTHON} /tmp/answers.py; exit", user="om") as shell:
         parent = home.run(["pgrep", "-P", str(shell.pid)]).stdout.strip()
@@ -142,7 +143,8 @@ def test_an_end_away_with_unread_output_is_reported_by_migrate(home: Node, clust
         assert process.wait() == 7
 
 
-@pytest.mark.parametrize("starts_away", [slow(False), True])
+@pytest.mark.slow
+@pytest.mark.parametrize("starts_away", [False, True])
 def test_xz_removes_its_input_although_it_has_moved(home: Node, starts_away: bool) -> None:
     name = f"/tmp/xz-{starts_away}"
     script = f"head -c 6M /dev/urandom >{name}; echo ready; read go; exec xz -T1 {name}"

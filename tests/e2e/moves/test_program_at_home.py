@@ -10,6 +10,7 @@ from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.placed_lab import processes_named, send_signal
+from tests.support.tiers import slow
 
 SHELL = os.path.realpath("/bin/sh")
 JOB = """\
@@ -31,7 +32,7 @@ def become_shell(home: Node, job: NodeProcess) -> None:
     home.wait_for(lambda: shown(home, job.pid) == (SHELL, b"NEW=" + b"x" * 9000 + b"\0"), "the new program")
 
 
-@pytest.mark.parametrize("way", [("home",), (3, "home", 2)])
+@pytest.mark.parametrize("way", [slow(("home",)), (3, "home", 2)])
 def test_the_root_shows_its_new_program_and_moves_on(home: Node, way: tuple[int | str, ...]) -> None:
     with start(home, PYTHON, "-c", JOB, user="om") as job:
         migrate(home, job, 2)

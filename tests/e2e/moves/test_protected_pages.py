@@ -70,6 +70,7 @@ def test_they_move_and_return_and_are_sent_once(home: Node, mib: int) -> None:
     assert "no_page_stream" not in home.log()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("title", ["vdso/differs", "terminals/leaders_children"])
 def test_code_is_patched_at_an_arrival(cluster: Cluster, tmp_path: Path, title: str) -> None:
     groups = title.split("/")[:1]

@@ -114,7 +114,7 @@ def harm_in_one_run(cluster: Cluster, command: list[str], moves: int, chance: ra
     return "" if outcome == (b"ok\n", b"", 0) else f"{outcome} after {history}"
 
 
-@pytest.mark.parametrize("name", [slow(name) if name in ("dash", "bash") else name for name in COMMANDS])
+@pytest.mark.parametrize("name", [slow(name) if name in ("children", "dash", "bash") else name for name in COMMANDS])
 def test_no_move_harms_it(lab: Cluster, name: str) -> None:
     def run(done: int) -> str:
         return harm_in_one_run(lab, COMMANDS[name], min(MOVES_PER_RUN, MOVES - done), random.Random(f"{name} {done}"))

@@ -109,6 +109,7 @@ def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
         yield shell
 
 
+@pytest.mark.slow
 def test_nothing_is_left_of_children_forked_away_that_cannot_come_home(home: Node) -> None:
     child = f"({BAR_RESTORE_IN_PLACE}; exec sleep 778)"
     then = f"{child} & until grep -q sleep /proc/$!/comm; do sleep 0.02; done"

@@ -164,6 +164,7 @@ def test_a_program_that_detects_the_processor_starts_at_home(home: Node) -> None
         home.wait_for(lambda: "-march=native, and the processors differ" in home.log(), "the end of the recall")
 
 
+@pytest.mark.slow
 def test_only_a_portable_job_moves_to_a_node_with_avx512(home: Node) -> None:
     with job(home) as plain, job(home, "mosrun", "--portable") as portable:
         refusal = home.run(["migrate", str(plain.pid), "3"], check=False).stderr

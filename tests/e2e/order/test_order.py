@@ -52,7 +52,7 @@ def test_the_next_player_sees_the_last_change(lab, game):
     assert len(outcome.recalls) == (away if game.channel == "Value" else 0), outcome.recalls
 
 
-@pytest.mark.parametrize("channel", ["flock", "pipe", slow("semaphore"), slow("mkdir")])
+@pytest.mark.parametrize("channel", ["flock", slow("pipe"), slow("semaphore"), slow("mkdir")])
 def test_the_rule_holds_while_the_players_move(lab, channel):
     assert play_on_tour(lab, channel, laps=3) == []
 
@@ -86,10 +86,10 @@ def alternating(lab):
     "case",
     [
         "pipe stdout moved",
-        "TCP stdout moved",
+        slow("TCP stdout moved"),
         "unix TCP forked",
         "stdout pipe placed",
-        "terminal pipe moved",
+        slow("terminal pipe moved"),
         slow("pipe pipe forked"),
         slow("stdout TCP moved"),
         slow("unix unix moved"),
@@ -104,7 +104,7 @@ def test_two_outputs_in_quick_turns_keep_their_order(lab, alternating, case):
     ("linking", "case"),
     [
         ("-static", "pipe stdout moved"),
-        ("-static-pie", "stdout TCP moved"),
+        slow("-static-pie", "stdout TCP moved"),
         slow("-static", "unix TCP forked"),
         slow("-static", "stdout pipe placed"),  # it is recalled at its start, and then moved
         slow("-static", "terminal pipe moved"),
@@ -140,12 +140,12 @@ def test_only_a_job_that_changes_its_output_without_pause_comes_home(lab, step, 
         ("announced signal", "0 incomplete, away"),
         ("announced semaphore", "0 incomplete, away"),
         ("shared select", "0 then 4, at home"),
-        ("shared FIONREAD", "0 then 4, at home"),
+        slow("shared FIONREAD", "0 then 4, at home"),
         ("shared read", "0 then 4, at home"),
         ("looped", "0 then 1, at home"),
         ("polled poll", "1 ready, one two away"),
-        ("polled select", "1 ready, one two away"),
-        ("polled wait", "1 ready, one two away"),
+        slow("polled select", "1 ready, one two away"),
+        slow("polled wait", "1 ready, one two away"),
         ("polled locked", "1 ready, one two away"),
         ("abandoned", "one two at home"),
     ],
@@ -167,7 +167,7 @@ def test_only_a_program_that_repeats_its_reads_takes_shared_input_with_a_handler
     ("case", "delay"),
     [
         ("file read 100", "home shim"),
-        ("file once 100", "home shim"),  # a blocking read
+        slow("file once 100", "home shim"),  # a blocking read
         ("file epoll 100", "guest shim"),
         ("pipe poll 262144", "home shim"),  # more than the host's pipe holds
         slow("file select 262144", "guest shim"),

@@ -141,7 +141,8 @@ def test_a_fifo_recalls_the_compiler_with_its_temporary_file(lab: PlacedLab, pro
     lab.home.wait_for(lambda: "about to use a FIFO" in lab.home.log()[logged:], "the recall")
 
 
-@pytest.mark.parametrize("program", ["gcc -c -xc empty", slow("sh -c ./bin/as")])
+@pytest.mark.slow
+@pytest.mark.parametrize("program", ["gcc -c -xc empty", "sh -c ./bin/as"])
 def test_jobs_in_two_mounts_of_a_directory_keep_their_parents(lab: PlacedLab, project: Project, program: str) -> None:
     """The first job runs in one/lib.  Then one starts in two/lib, and one goes there."""
     project.sh("mkdir one/lib two/lib one/lib/bin; touch one/lib/empty; echo one > one/name; echo two > two/name")
@@ -172,6 +173,7 @@ def test_jobs_in_two_mounts_of_a_directory_keep_their_parents(lab: PlacedLab, pr
         lab.home.run(["umount", "-l", f"{top}/two/lib"])
 
 
+@pytest.mark.slow
 def test_an_idle_jail_keeps_no_file_system_busy_and_sees_what_has_changed(lab: PlacedLab, project: Project) -> None:
     def is_in_use() -> bool:
         links = (one for pid in servers for one in lab.home.path_of(f"/proc/{pid}/fd").iterdir())

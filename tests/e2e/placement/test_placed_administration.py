@@ -55,6 +55,7 @@ def guests(host: Node) -> list[int]:
     return [guest["pid"] for guest in verb(host, "guests")["guests"]]
 
 
+@pytest.mark.slow
 def test_new_daemons_list_a_placed_process_and_move_it(two_nodes: Cluster) -> None:
     home, host = pair = tuple(two_nodes.nodes.values())
     wait_until_placing(home)
@@ -136,6 +137,7 @@ def test_a_standing_jail_takes_no_job_after_a_change_of_mfs_on_either_node(two_n
         assert jail_of(host, third) not in (first_jail, second_jail)
 
 
+@pytest.mark.slow
 def test_a_changed_setting_applies_to_the_next_job_while_an_earlier_one_runs_on(two_nodes: Cluster) -> None:
     home, host = two_nodes.nodes.values()
 

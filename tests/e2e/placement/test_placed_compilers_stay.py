@@ -11,6 +11,7 @@ from omlab.process import PIPE
 from tests.e2e.conftest import PYTHON, ask, read_line
 from tests.e2e.placement.test_placed_jobs import USER, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
 from tests.e2e.placement.test_placed_recalls import new_directory
+from tests.support.tiers import slow
 
 COVERAGE = "echo 'int f(int a) { return a; }' > a.c; $on gcc --coverage -frandom-seed=1 -c a.c; cksum a.o a.gcno"
 PROFILE = (
@@ -83,7 +84,7 @@ def python_named(home: Node, name: str, program: str) -> tuple[str, str]:
         COVERAGE,
         PROFILE,
         MODULES,
-        pytest.param(JAVAC, marks=pytest.mark.needs("javac")),
+        slow(JAVAC, needs=("javac",)),
     ],
     ids=["coverage", "profile", "modules", "javac"],
 )

@@ -319,6 +319,7 @@ def test_a_limit_on_its_cpu_time_brings_it_home(home: Node) -> None:
         assert ask(process, f"echo $(ulimit -St) $(ulimit -Ht) $({WHERE})") == "700 800 home"
 
 
+@pytest.mark.slow
 def test_a_job_outlives_an_outage_and_both_daemons(lab: Cluster, home: Node) -> None:
     host = lab.nodes[2]
     with placed_shell(home) as process:
@@ -344,6 +345,7 @@ def test_a_job_dies_by_sigkill_with_either_shim(lab: Cluster, home: Node, name: 
     lab.wait_for(lambda: not list(lab.nodes[2].path_of("/run/openmosix/standing").glob("*/")), "the jail's end")
 
 
+@pytest.mark.slow
 def test_a_program_runs_at_home_if_the_host_does_not_answer(lab: Cluster, home: Node) -> None:
     signal_helper(lab.nodes[2], "standing", signal.SIGSTOP)
     try:

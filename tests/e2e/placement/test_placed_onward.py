@@ -10,7 +10,6 @@ from omlab.process import NodeProcess
 from tests.e2e.conftest import ask, migrate, start
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
-from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -51,7 +50,8 @@ def node_of(home: Node, process: NodeProcess) -> str:
     return home.path_of(f"/run/openmosix/hpc/pid/{process.pid}/where").read_text().strip()
 
 
-@pytest.mark.parametrize("changer", ["", slow("mosrun -2")], ids=["home changes", "the job changes"])
+@pytest.mark.slow
+@pytest.mark.parametrize("changer", ["", "mosrun -2"], ids=["home changes", "the job changes"])
 def test_each_change_of_files_is_seen_by_the_next_process(three_nodes: Cluster, changer: str) -> None:
     home = three_nodes.nodes[1]
     for_each = f'{changer} sh -c "$change"; sh -c "$0" > ../here; mosrun -2 sh -c "$0" | diff ../here -'

@@ -138,6 +138,7 @@ def test_a_running_job_sees_a_mount_and_a_new_one_the_unmount(home: Node) -> Non
     assert shell(home, f'away "ls {point}; {WHERE}"') == "below\naway\n"
 
 
+@pytest.mark.slow
 def test_a_file_system_can_be_unmounted_while_the_jail_stands(home: Node) -> None:
     point, servers = new_directory(home), None
     for word in ("old", "new"):
@@ -220,6 +221,7 @@ def test_a_job_comes_home_without_its_program_and_directory(home: Node) -> None:
         assert ask(process, WHERE) == "home"
 
 
+@pytest.mark.slow
 def test_a_precaution_that_cannot_bring_the_job_home_lets_the_call_run(home: Node) -> None:
     shares = f"{PYTHON} -IS -c \"import mmap; mmap.mmap(-1, 4096); print('made')\""
     with barring(home.path_of("/tmp")), placed_shell(home) as process:

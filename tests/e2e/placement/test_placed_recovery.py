@@ -16,6 +16,7 @@ from tests.support.clusters import wait_for_map
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import LEASE_S
 from tests.support.placed_lab import SHELL, PlacedLab, placed_lab, processes_named, send_signal
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SLEEP = ": > waits; until test -e go; do sleep 0.05; done"
@@ -120,6 +121,7 @@ def test_files_input_and_output_are_those_of_one_run(lab: PlacedLab) -> None:
         assert not lab.home.run(["setpriv", "--reuid", "1001", "mosctl", "decisions"]).stdout
 
 
+@pytest.mark.slow
 def test_inherited_offsets_and_signal_settings_are_those_of_the_exec(lab: PlacedLab) -> None:
     script = f"read a; echo $a; echo >&2; {SLEEP}; cat; grep ^SigIgn /proc/self/status"
     before = "seq 3 > in; exec 3< in 4> out; read first <&3; echo head >&4"
@@ -131,6 +133,7 @@ def test_inherited_offsets_and_signal_settings_are_those_of_the_exec(lab: Placed
         assert job.files()["out"] == f"head\n2\n3\n{job.files()['sig']}"
 
 
+@pytest.mark.slow
 def test_a_job_whose_deputy_shows_a_later_program_starts_again(lab: PlacedLab) -> None:
     with placed(lab, f"echo once >> log; exec bash -c {shlex.quote(COMPUTE)}") as job:
         exe = lab.home.path_of(f"/proc/{job.process.pid}/exe")
@@ -141,6 +144,7 @@ def test_a_job_whose_deputy_shows_a_later_program_starts_again(lab: PlacedLab) -
         assert job.files() == {"log": "once\n"}
 
 
+@pytest.mark.slow
 def test_a_job_that_locks_and_maps_its_own_new_files_is_recovered(lab: PlacedLab) -> None:
     program = (
         "import fcntl, mmap, os; notes, module = open('a.gcno', 'x'), open('m.gcm~', 'x+'); module.truncate(1); "
@@ -154,6 +158,7 @@ def test_a_job_that_locks_and_maps_its_own_new_files_is_recovered(lab: PlacedLab
         assert job.files() == {"a.gcno": "n", "m.gcm~": "m"}
 
 
+@pytest.mark.slow
 def test_a_jobserver_gets_its_token_back(lab: PlacedLab) -> None:
     lab.wait_until_placing()
     directory = Path(tempfile.mkdtemp(dir=lab.home.path_of("/tmp")))
@@ -197,6 +202,7 @@ def test_a_host_that_was_cut_off_keeps_only_the_job_without_an_exact_point(lab: 
     lab.host.wait_for(lambda: not processes_named(lab.host, Path(SHELL).name), "the end of the old body")
 
 
+@pytest.mark.slow
 def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -> None:
     script = f"echo start >> log; echo done > result; {SLEEP}"
     with (
@@ -227,6 +233,7 @@ def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -
         assert said[3] in lab.home.run(["mps", "--recovery"], user="om").stderr
 
 
+@pytest.mark.slow
 def test_a_job_whose_log_is_followed_is_recovered_exactly(lab: PlacedLab) -> None:
     script = ": > waits; i=0; until test -e go; do echo $i; i=$((i + 1)); sleep 0.05; done; echo $i lines"
     with placed(lab, script, redirect="> log") as job:
@@ -244,6 +251,7 @@ def test_a_job_whose_log_is_followed_is_recovered_exactly(lab: PlacedLab) -> Non
         assert (numbers, last) == ([*map(str, range(len(numbers)))], f"{len(numbers)} lines")
 
 
+@pytest.mark.slow
 def test_mostime_tells_of_a_waiting_job_and_of_kept_files(lab: PlacedLab) -> None:
     lab.wait_until_placing()
     where = lab.home.run(["mktemp", "-d"], user="om").stdout.strip()
@@ -261,7 +269,7 @@ def test_mostime_tells_of_a_waiting_job_and_of_kept_files(lab: PlacedLab) -> Non
     assert {"a", "b"} <= {path.name for one in kept for path in lab.home.path_of(one + where).glob("*")}
 
 
-@pytest.mark.parametrize("writer", [": > result", "(: > result)"], ids=["root", "child"])
+@pytest.mark.parametrize("writer", [": > result", slow("(: > result)")], ids=["root", "child"])
 def test_a_job_that_was_killed_during_an_outage_changes_no_file_afterwards(lab: PlacedLab, writer: str) -> None:
     busy = f"while :; do {writer}; done"
     with placed(lab, SLEEP) as other, placed(lab, f": > waits; {busy}") as job:
@@ -276,6 +284,7 @@ def test_a_job_that_was_killed_during_an_outage_changes_no_file_afterwards(lab: 
         assert job.files() == {"result": "of the next run\n"}
 
 
+@pytest.mark.slow
 def test_a_signal_ends_a_job_on_a_lost_host_and_its_files_stay(lab: PlacedLab) -> None:
     with placed(lab, f"echo done > result; {SLEEP}") as job, cut_off(lab):
         job.process.send_signal(signal.SIGTERM)

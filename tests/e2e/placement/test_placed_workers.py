@@ -123,6 +123,7 @@ def test_workers_start_on_the_host_at_the_first_run_and_can_come_home(home: Node
         _ends_well(home, pool)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("python3-xdist")
 def test_the_workers_of_pytest_start_on_the_host(home: Node) -> None:
     home.path_of("/tmp/test_four.py").write_text("".join(f"def test_{number}(): pass\n" for number in range(4)))
@@ -175,6 +176,7 @@ def test_workers_map_a_file_that_one_of_them_then_writes(home: Node, writers: in
         _ends_well(home, pool)
 
 
+@pytest.mark.slow
 def test_a_writer_waits_at_home_for_a_reader_that_cannot_return_yet(home: Node) -> None:
     with placed_pool(home) as pool:
         home.path_of(mapped := f"{pool.script}.mapped").write_text("a")
@@ -192,6 +194,7 @@ def test_a_writer_waits_at_home_for_a_reader_that_cannot_return_yet(home: Node) 
         _ends_well(home, pool)
 
 
+@pytest.mark.slow
 def test_a_worker_comes_home_for_a_semaphore_that_is_not_served(home: Node) -> None:
     with placed_pool(home) as pool:
         assert ask(pool.process, "make_locks") == "70 70 70 70"
@@ -199,6 +202,7 @@ def test_a_worker_comes_home_for_a_semaphore_that_is_not_served(home: Node) -> N
         _ends_well(home, pool)
 
 
+@pytest.mark.slow
 def test_workers_with_short_tasks_come_home_and_the_next_run_starts_there(home: Node) -> None:
     with placed_pool(home) as pool:
         _stay(home, False)
@@ -212,6 +216,7 @@ def test_workers_with_short_tasks_come_home_and_the_next_run_starts_there(home: 
         _ends_well(home, pool)
 
 
+@pytest.mark.slow
 def test_workers_start_again_if_their_host_is_lost_during_their_start(lab: Cluster, home: Node) -> None:
     with placed_pool(home, is_held=True) as pool:
         home.wait_for(lambda: all(outlook(home, pid)["repeat_s"] for pid in pool.placed), "their points")
@@ -221,7 +226,10 @@ def test_workers_start_again_if_their_host_is_lost_during_their_start(lab: Clust
         _ends_well(home, pool)
 
 
-@pytest.mark.parametrize("kind", ["pool", slow("executor"), slow("joblib", needs=("python3-joblib",))])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "kind", ["pool", "executor", pytest.param("joblib", marks=pytest.mark.needs("python3-joblib"))]
+)
 def test_workers_repeat_their_tasks_if_their_host_is_lost(lab: Cluster, home: Node, kind: str) -> None:
     with placed_pool(home, kind) as pool:
         assert ask(pool.process, "stream 0.01") == "begun"

@@ -16,7 +16,6 @@ from omlab.process import PIPE
 from tests.support.clusters import ask, configure, own_cluster, start_daemons, wait_for_map
 from tests.support.fault_lab import held
 from tests.support.placed_lab import PATIENT, is_placed, send_signal, wait_until_placing
-from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 PROGRAMS = "/var/lib/openmosix/programs.json"
@@ -140,6 +139,7 @@ def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node)
             job.kill()
 
 
+@pytest.mark.slow
 def test_mosrun_moves_the_job_if_its_placer_wakes_too_late(home: Node) -> None:
     """That placer lists the job until it finds that the catcher has released it, so the job seems to be on its node."""
     wait_until_placing(home)
@@ -161,7 +161,8 @@ def test_mosrun_moves_the_job_if_its_placer_wakes_too_late(home: Node) -> None:
         assert ask(home, "where", pid=job.pid)["node"] == 2
 
 
-@pytest.mark.parametrize("interpreter", [slow("bash"), "python3"])
+@pytest.mark.slow
+@pytest.mark.parametrize("interpreter", ["bash", "python3"])
 def test_a_script_with_a_child_is_learned_and_stays_away(home: Node, interpreter: str) -> None:
     script = f"/tmp/{interpreter}-job"
     home.run(["cp", f"/usr/bin/{interpreter}", "/tmp"])

@@ -53,6 +53,7 @@ def test_queries_and_hints_cause_no_recall(home, process):
     assert where(home, process) == 2
 
 
+@pytest.mark.slow
 def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):
     migrate(home, process, 2)
     assert ask(process, "os.getpgid(os.getpid()) == os.getpgid(0)") == "True"

@@ -130,6 +130,7 @@ def test_the_hpc_tree_is_that_of_home(home: Node, away: NodeProcess) -> None:
     assert "the hpc tree" in why_it_came(home, away)
 
 
+@pytest.mark.slow
 def test_callers_that_expect_a_refusal_get_it_if_they_cannot_come_home(home: Node, away: NodeProcess) -> None:
     with barring(home.path_of("/tmp")):
         assert ask(away, "bar_restore_in_place() or ring()") == "ENOSYS"  # a ring would keep it on its host for good

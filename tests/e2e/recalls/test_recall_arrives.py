@@ -29,7 +29,7 @@ STATES = {
     "root_ends": ["placed"],
     "root_is_killed": ["moved"],
     "late_session": [],
-    "main_thread_ends": ["moved", "placed"],
+    "main_thread_ends": ["moved"],
     "unread_connections": ["moved"],
     "packets": [],
     "descriptors_in_flight": [],
@@ -45,18 +45,18 @@ STATES = {
     "many_descriptors": [],
     "system_v": ["moved"],
     "new_terminal": ["moved"],
-    "traced_child": ["moved"],
+    "traced_child": [],
     "thread_apart": [],
     "lasting_orphan": [],
     "interfaces": [],
     "removed_on_overlay": [],
     "long_paths": [],
-    "beyond_path_max": ["placed"],
+    "beyond_path_max": [],
     "barred_above": [],
     "closed_directory": ["placed"],
     "deleted_in_vfork": [],
     "execute_only": [],
-    "beside_32_bit": ["moved", "placed"],
+    "beside_32_bit": [],
     "subreaper": [],
     "moved_vdso": [],
     "unmapped_vdso": [],
@@ -273,6 +273,7 @@ def output_of(home: Node, script: str, state: str, way: str) -> list[str]:
         return [ask(shell, ""), *iter(lambda: read_line(shell), "")]
 
 
+@pytest.mark.slow
 def test_a_tcp_connection_with_full_buffers_comes_home(home: Node) -> None:
     with start(home, PYTHON, "-IS", "/tmp/obstacles", "tcp_peer", user=USER) as peer:
         port = ask(peer, "")
@@ -408,6 +409,7 @@ def test_a_job_gets_no_id_that_home_has_given_away_since_it_left(home: Node, way
         assert latest not in taken
 
 
+@pytest.mark.slow
 def test_a_recall_waits_for_an_id_that_is_taken_nevertheless(home: Node) -> None:
     with start(home, "mosrun", "-2", PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
         thread, logged = int(ask(job, "").split()[1]), len(home.log())

@@ -6,11 +6,12 @@ import pytest
 
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.e2e.recalls.test_recall import why_it_came
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
-@pytest.mark.parametrize("case", ["file_actions", "failure", "threads", "unnoticed", "credentials"])
+@pytest.mark.parametrize("case", ["file_actions", "failure", slow("threads"), "unnoticed", slow("credentials")])
 def test_the_result_is_that_at_home(home, case):
     user = "root" if case == "credentials" else "om"
     with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user=user)) as unmoved:

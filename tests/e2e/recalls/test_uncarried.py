@@ -7,6 +7,7 @@ import pytest
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.e2e.recalls.test_recall import where
 from tests.support.fault_lab import failing
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 REQUESTS = {
@@ -67,7 +68,7 @@ def test_the_request_brings_it_home_and_keeps_it_there(home, reason):
 
 
 @pytest.mark.needs("gcc")
-@pytest.mark.parametrize(("flags", "onward"), [("0", []), ("SA_NODEFER", [(2, 3)])], ids=["plain", "nodefer"])
+@pytest.mark.parametrize(("flags", "onward"), [slow("0", []), ("SA_NODEFER", [(2, 3)])], ids=["plain", "nodefer"])
 def test_no_move_is_made_in_a_handler_that_has_interrupted_the_vdso(home, flags, onward):
     source = IN_VDSO.replace("SA_RESTART", f"SA_RESTART | {flags}")
     home.run(["gcc", "-xc", "-", "-o", "/tmp/in_vdso"], data=source.encode())
@@ -81,6 +82,7 @@ def test_no_move_is_made_in_a_handler_that_has_interrupted_the_vdso(home, flags,
             migrate(home, job, target)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("gcc")
 def test_a_recall_waits_for_a_handler_that_has_interrupted_the_vdso(home):
     source = IN_VDSO.replace("int main(void) {", "int main(void) {" + ASKING_THREAD)

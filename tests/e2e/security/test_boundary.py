@@ -129,12 +129,12 @@ def test_a_placed_job_renames_itself_without_a_recall(home):
         ("placed", "ls /dev"),
         slow("placed", "true <>/dev/fuse && echo opened"),
         slow("placed", "cut -c1-20 /proc/net/dev_mcast"),
-        ("placed", "cat /sys/class/net/eth1/address"),
+        slow("placed", "cat /sys/class/net/eth1/address"),
         ("moved", "stat -c '%F %t %T %i' /dev/fuse"),
         slow("moved", "ls /sys/class/net"),
         slow("moved", "cut -c1-20 /proc/self/net/dev_mcast"),
         slow("moved", "cat /proc/1/comm"),
-        ("placed", "head -c3 /read-only/zero | wc -c"),
+        slow("placed", "head -c3 /read-only/zero | wc -c"),
     ],
 )
 def test_devices_are_those_of_home(home, way, command):
@@ -167,12 +167,12 @@ def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
     [
         ("placed", "cat /proc/{pid}/comm"),
         slow("placed", "ls /proc | grep -x {pid}"),
-        ("placed", "stat -c %U {terminal}"),
+        slow("placed", "stat -c %U {terminal}"),
         slow("moved", "readlink /proc/{pid}/cwd"),
         ("moved", "ls /dev/pts"),
         slow("placed", "env -C /proc cat {pid}/comm"),
         slow("moved", "env -C /dev/pts stat -c %U ./$(basename {terminal})"),
-        ("moved", "cat /tmp/../proc/{pid}/comm"),
+        slow("moved", "cat /tmp/../proc/{pid}/comm"),
         slow("placed", "cat /tmp/process-{pid}/comm"),
         slow("moved", "stat -L -c %U /tmp/terminal-{pid}"),
         slow("placed", "env -C / cat proc/{pid}/comm"),
@@ -186,7 +186,7 @@ def test_the_other_processes_and_terminals_of_home_exist(home, way, command):
         assert ask(shell, command) == at_home(home, command)
 
 
-@pytest.mark.parametrize("way", ["placed", "moved"])
+@pytest.mark.parametrize("way", [slow("placed"), "moved"])
 def test_the_parent_and_the_session_leader_are_the_real_ones(home, way):
     if way == "placed":
         wait_until_placing(home)
@@ -296,6 +296,7 @@ def test_a_process_finds_the_start_time_of_its_child_unchanged(home):
         ask(process, "os.kill(child, 9)")
 
 
+@pytest.mark.slow
 @pytest.mark.needs("javac")
 def test_java_starts_processes_away(home):
     home.path_of("/tmp/Spawns.java").write_text(SPAWNS)
@@ -451,7 +452,7 @@ def program_away(home, way, name):
         yield process
 
 
-@pytest.mark.parametrize(("way", "name"), [("placed", "dynamic"), ("moved", "dynamic"), ("moved", "static")])
+@pytest.mark.parametrize(("way", "name"), [("placed", "dynamic"), slow("moved", "dynamic"), ("moved", "static")])
 def test_signals_interrupt_only_calls_that_block(home, programs, way, name):
     with program_away(home, way, name) as process:
         assert (ask(process, "storm"), ask(process, "block")) == ("", "")

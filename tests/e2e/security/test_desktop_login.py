@@ -11,6 +11,7 @@ from tests.e2e.conftest import FIRST_POINTS_ONLY, ask, migrate, read_line
 from tests.e2e.placement.test_placed_recovery import end_standing_jail
 from tests.support.clusters import configure, own_cluster, start_daemons
 from tests.support.placed_lab import PLACING, PlacedLab
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 WAKE_ALARM = 1 << 35
@@ -71,7 +72,7 @@ def test_a_job_with_another_capability_is_not_placed(lab: PlacedLab) -> None:
         assert "it has privileges" in lab.ask("balancing.decisions")["starts"][-1]["why"]
 
 
-@pytest.mark.parametrize(("saved", "restarted", "kept"), [(AMBIENT,) * 3, (AMBIENT, SSH, SSH), (SSH, AMBIENT, SSH)])
+@pytest.mark.parametrize(("saved", "restarted", "kept"), [(AMBIENT,) * 3, (AMBIENT, SSH, SSH), slow(SSH, AMBIENT, SSH)])
 def test_a_restarted_job_has_what_it_had_and_its_caller_has(lab: PlacedLab, saved, restarted, kept) -> None:
     script = f"exec </dev/null; echo ready; until [ -e go-$$ ]; do :; done; {SHOW}"
     with start(lab, *saved, "sh", "-c", script) as job:
@@ -91,6 +92,7 @@ def doctor(lab: PlacedLab, *shell: str) -> dict[str, str]:
     return {one["check"]: f"{one['state']}: {one['text']}" for one in wanted if one["state"] != "ok"}
 
 
+@pytest.mark.slow
 def test_the_doctor_names_what_keeps_the_jobs_of_its_shell_at_home(lab: PlacedLab) -> None:
     assert doctor(lab, *AMBIENT) == {}
     assert doctor(lab, *SSH, "--inh-caps=+net_raw") == {
@@ -102,6 +104,7 @@ def test_the_doctor_names_what_keeps_the_jobs_of_its_shell_at_home(lab: PlacedLa
     assert "locked" in doctor(lab, *SSH, "nomig")["shell"]
 
 
+@pytest.mark.slow
 def test_a_job_is_recovered_with_the_same_capabilities(lab: PlacedLab) -> None:
     with start(lab, *AMBIENT, "mosrun", "-2", *JOB) as job:
         job.stdin.write(b": >began\n")  # output would prevent the recovery

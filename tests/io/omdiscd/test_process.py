@@ -86,6 +86,7 @@ def test_a_death_is_noticed_and_so_is_the_return(two: OneDaemon) -> None:
         watcher.close()
 
 
+@pytest.mark.slow
 def test_debug_lines_come_and_go_with_a_signal(one: OneDaemon, two: OneDaemon) -> None:
     one.start()
     two.start()
@@ -170,6 +171,7 @@ def test_the_later_user_of_a_node_number_stays_out_and_both_say_so(one: OneDaemo
         late.close()
 
 
+@pytest.mark.slow
 def test_another_cluster_key_makes_another_cluster(one: OneDaemon, two: OneDaemon) -> None:
     two.write_key(os.urandom(32))
     one.start()
@@ -278,9 +280,10 @@ def test_in_the_background_the_command_returns_when_the_daemon_serves(one: OneDa
     assert one.run("moscmd.showmap").returncode == 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "port", "word"),
-    [(socket.SOCK_STREAM, 24660, "TCP port 24660"), slow(socket.SOCK_DGRAM, 25428, "UDP port")],
+    [(socket.SOCK_STREAM, 24660, "TCP port 24660"), (socket.SOCK_DGRAM, 25428, "UDP port")],
 )
 def test_a_port_in_use_is_named(one: OneDaemon, kind: int, port: int, word: str) -> None:
     with socket.socket(socket.AF_INET, kind) as other:

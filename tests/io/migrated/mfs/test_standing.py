@@ -393,6 +393,7 @@ def test_a_new_file_is_read_back_with_what_home_has_written_to_it(tmp_path: Path
     in_lab(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_the_cost_of_a_check_does_not_grow_with_the_tree(tmp_path: Path) -> None:
     def work() -> None:
         leases.MAX_NAMES = 50  # type: ignore[misc]

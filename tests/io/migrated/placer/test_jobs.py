@@ -33,6 +33,7 @@ async def test_a_short_job_needs_neither_a_journal_record_nor_a_lock() -> None:
         assert not (rig.run_dir / "away").exists()
 
 
+@pytest.mark.slow
 async def test_an_idle_compiler_jail_outlasts_an_ordinary_one_but_not_the_daemon() -> None:
     async with placer_rig(for_compilers=True, prelude="from migrated.placer import host; host.IDLE_S = 0") as rig:
         for_compilers, links = rig.standing, await rig.ask(LinksRequest(), StandingLinks)
@@ -92,6 +93,7 @@ async def test_the_held_output_of_a_killed_job_is_written() -> None:
         assert await job.finish() == (-signal.SIGKILL, b"said\n")
 
 
+@pytest.mark.slow
 async def test_a_host_with_only_a_compiler_jail_gets_an_ordinary_one_for_another_program() -> None:
     async with placer_rig(for_compilers=True) as rig:
         job = await rig.place("flock -n lock grep ^Seccomp: /proc/self/status; echo ${TMPDIR-unset}")

@@ -35,6 +35,7 @@ async def test_the_jobs_of_a_lost_host_start_anew_if_their_points_are_valid() ->
         assert sorted(loss.is_recovered for loss in take_losses(rig.run_dir)) == [False, True, True, True]
 
 
+@pytest.mark.slow
 async def test_a_young_job_does_not_wait_for_a_silent_host() -> None:
     async with placer_rig(lease_s=1.0) as rig:
         job = await rig.place(f"echo 1 >> log; {WAIT}; echo $word >> log; cat log")
@@ -44,6 +45,7 @@ async def test_a_young_job_does_not_wait_for_a_silent_host() -> None:
             assert await job.finish(b"2\n") == (0, b"1\n2\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("takes_errors", [False, True])
 async def test_a_terminal_that_only_collects_output_gets_no_notice_and_no_line_twice(takes_errors: bool) -> None:
     """mpirun gives each rank such a terminal, and copies from it to its own standard output."""
@@ -81,6 +83,7 @@ async def until_last_point(rig: PlacerRig, job: RigJob) -> None:
     assert job.is_placed
 
 
+@pytest.mark.slow
 async def test_a_lock_denies_a_new_point_only_to_the_jobs_that_have_its_file_open() -> None:
     async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
         holder = await rig.place(f"{OPEN_SHARED}; flock -n 8; echo question; {WAIT}", MAKE_SHARED)
@@ -128,6 +131,7 @@ async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None
         assert not (job.directory / "input").exists()
 
 
+@pytest.mark.slow
 async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> None:
     async with placer_rig(prelude="from migrated.home import recalls; recalls.RETRY_TIMEOUT_S = 4.0") as rig:
         blocked = f"top=$PWD; {BAR_RESTORE_IN_PLACE}; exec 3<> $top/fifo; echo through >&3; read word <&3; echo $word"
