@@ -286,8 +286,8 @@ class Migration:
             return None
         if root == pid:
             used = status.cpu_s, status.rss_bytes, status.run_delay_s
-        elif pid in status.member_uses:
-            used = *status.member_uses[pid], 0.0
+        elif pid in status.member_uses or status.waiting:  # a silent host does not report a child that is new
+            used = *status.member_uses.get(pid, (0.0, 0)), 0.0
         else:
             return None
         others = status.member_uses if root == pid else {}

@@ -12,7 +12,7 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.e2e.conftest import PROGRAMS, migrate, start
+from tests.e2e.conftest import PROGRAMS, ask, migrate, start
 from tests.support.clusters import configure, own_cluster
 from tests.support.fault_lab import PYTHON, FaultLab, Program, resetting
 
@@ -130,6 +130,19 @@ def test_a_job_that_ends_during_an_outage_delivers_output_and_status(lab: FaultL
         assert process.communicate()[0] == b"gone\n"
         assert process.returncode == 7
     assert lab.home.path_of("/tmp/last-words").read_text() == "the end"
+
+
+@pytest.mark.slow
+def test_a_child_that_was_forked_just_before_an_outage_is_listed_as_waiting(lab: FaultLab) -> None:
+    """Its host has not yet reported its usage."""
+    with start(lab.home, "sh", "-c", "echo ready; read _; sh -c 'echo $$; exec cat'; exit") as process:
+        migrate(lab.home, process, 2)
+        child = int(ask(process, ""))
+        with resetting(lab.host):
+            lab.home.wait_for(lambda: is_waiting(lab.home, process.pid), "the outage")
+            assert is_waiting(lab.home, child)
+        process.stdin.close()
+        assert process.wait() == 0
 
 
 @pytest.mark.slow
