@@ -158,8 +158,8 @@ async def test_a_move_that_fails_after_the_exec_is_warned_of(bench: CommandBench
         bench.migration.immovable[job.pid] = "It has a device open."
         bench.migration.gate.set()
         said = await job.stderr.readline()
-        job.stdin.close()
-        assert await job.wait() == 0
+        await job.communicate(b"")  # also closes its pipes
+        assert job.returncode == 0
     assert said == b"mosrun: warning: the job was not moved to node 2 and runs at home: It has a device open.\n"
 
 
