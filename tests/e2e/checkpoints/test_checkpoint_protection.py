@@ -175,7 +175,7 @@ def test_a_forced_restart_sets_the_tmpdir_back(desk: Desk) -> None:
 
 @pytest.mark.parametrize(
     ("then", "answer", "first_row"),
-    [("chkexit", "--put-back", 0), slow("chkexit", "--force", 20), slow("checkpoint", "--leave-missing", 20)],
+    [("chkexit", "--put-back", 0), slow("chkexit", "--force", 20), ("checkpoint", "--leave-missing", 20)],
 )
 def test_the_user_decides_about_a_file_that_is_gone_from_a_common_tmpdir(
     desk: Desk, then: str, answer: str, first_row: int
