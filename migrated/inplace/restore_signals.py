@@ -15,7 +15,8 @@ from migrated.deputy.channel import unread_signals
 from migrated.deputy.create import Deputy
 from migrated.images.processes import signal_number
 from migrated.probe.maps import own_id, read_status
-from migrated.ptrace.process_state import BodyState
+from migrated.ptrace.process_state import BodyState, Timer
+from migrated.ptrace.timer_overruns import queue_signal
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _FIRST_REAL_TIME: Final = 32
@@ -47,17 +48,14 @@ class RestoredSignals:
                 self._taken.append(info)
         for info in state.pending:
             if not is_superseded(signal_number(info), numbers):
-                self._enqueue(info)
+                self._enqueue(info, state.timers)
                 self._queued.append(info[_FIELDS])
         self._taken = [info for info in self._taken if not is_superseded(signal_number(info), numbers)]
         self._give_back()
         threads = {tracee.tid: tracee for tracee in self._threads}
         for thread in state.threads:
             for info in thread.pending:
-                self._main.write(self._deputy.stack, info)
-                # The kernel accepts a siginfo with SI_TKILL only from the receiving thread itself.
-                receiver = self._pid, thread.tid, signal_number(info)
-                threads[thread.tid].call(Call.RT_TGSIGQUEUEINFO, *receiver, self._deputy.stack)
+                queue_signal(threads[thread.tid], info, self._pid, thread.tid, state.timers, self._deputy.stack)
                 self._queued.append(info[_FIELDS])
 
     def withdraw(self) -> None:
@@ -80,9 +78,8 @@ class RestoredSignals:
             self._enqueue(self._taken[0])
             del self._taken[0]
 
-    def _enqueue(self, info: bytes) -> None:
-        self._main.write(self._deputy.stack, info)
-        self._main.call(Call.RT_SIGQUEUEINFO, self._pid, signal_number(info), self._deputy.stack)
+    def _enqueue(self, info: bytes, timers: Sequence[Timer] = ()) -> None:
+        queue_signal(self._main, info, self._pid, 0, timers, self._deputy.stack)
 
     def _dequeue(self, info: bytes) -> None:
         scratch = self._deputy.stack

@@ -22,8 +22,6 @@ from migrated.ptrace.tracee import Tracee
 _SIGEV_NAMES: Final = {"signal": 0, "none": 1, "thread": 2}
 _SIGEV_THREAD_ID: Final = 4
 _EVENT_BYTES, _SETTING_BYTES = 64, 32
-_TIME: Final = struct.Struct("=qq")
-_TIMER_ABSTIME: Final = 1
 SKIPPED_IDS_MAX: Final = 4096
 
 
@@ -46,25 +44,10 @@ def restore_timers(main: Tracee, wanted: Sequence[Timer], scratch: int) -> None:
             main.call(Call.TIMER_DELETE, timer.number)
     if missing:
         _create_all(main, [missing[number] for number in sorted(missing)], scratch)
-    arm_timers(main, wanted, scratch)
-
-
-def arm_timers(main: Tracee, timers: Sequence[Timer], scratch: int) -> None:
-    """Arm existing timers.  Those that are late send their signals at once, the earliest first."""
-    for timer in sorted(timers, key=lambda timer: -timer.late_ns):
-        setting = timer.setting
-        if timer.late_ns:
-            main.call(Call.CLOCK_GETTIME, timer.clock, scratch)
-            expiry_ns = max(1, nanoseconds(main.read(scratch, _TIME.size)) - timer.late_ns)
-            setting = setting[: _TIME.size] + _TIME.pack(*divmod(expiry_ns, 10**9))
-        main.write(scratch, setting)
-        main.call(Call.TIMER_SETTIME, timer.number, _TIMER_ABSTIME if timer.late_ns else 0, scratch, 0)
-
-
-def nanoseconds(raw: bytes) -> int:
-    """The value of the struct timespec with which `raw` begins."""
-    seconds, rest = _TIME.unpack_from(raw)
-    return int(seconds * 10**9 + rest)
+    for timer in wanted:
+        if not timer.late_ns:  # that is armed when its signal has its turn
+            main.write(scratch, timer.setting)
+            main.call(Call.TIMER_SETTIME, timer.number, 0, scratch, 0)
 
 
 def _unarmed_timers(pid: int) -> list[Timer]:

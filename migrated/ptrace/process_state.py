@@ -90,7 +90,7 @@ class OpenFile(msgspec.Struct, array_like=True):
 class Timer(msgspec.Struct, array_like=True):
     """A POSIX timer as it must be armed: `setting` is struct itimerspec.
 
-    `late_ns`: if not 0, it has expired so long ago, and its signal is still to be taken (see timer_overruns.py).
+    `late_ns`: if not 0, it has expired so long ago, and its signal is still pending (see timer_overruns.py).
     """
 
     number: int

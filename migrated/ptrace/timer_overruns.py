@@ -2,59 +2,97 @@
 
 Linux reports that count only when the signal is dequeued, and no call sets it.  But a timer that is armed for a time
 in the past sends its signal at once, and counts the periods since then.  Source: timer_getoverrun(2).
+
+The functions need prepared threads and 128 bytes of scratch memory, and raise OSError or ProcessGone.
 """
 
 import contextlib
 import struct
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from migrated.core.x86 import Call
 from migrated.images.processes import signal_number
-from migrated.ptrace.posix_timers import arm_timers, nanoseconds
 from migrated.ptrace.process_state import BodyState, Timer
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
+from omprotocol.timeouts import scaled
 
 _INFO: Final = struct.Struct("=8xi4xii")  # si_code, si_timerid, si_overrun
-_SI_TIMER: Final = -2
+_TIME: Final = struct.Struct("=qq")
+_INFO_BYTES, _SI_TIMER, _TIMER_ABSTIME = 128, -2, 1
+_EXPIRY_S: Final = scaled(1.0)
 
 
 def carry_overruns(threads: Sequence[Tracee], state: BodyState) -> None:
-    """Replace such signals in `state` by `Timer.late_ns`.  Raises OSError, ProcessGone.
-
-    The prepared `threads`, whose state it is, get them again from their timers.
-    """
-    periodic = {
-        one.number: one for one in state.timers if 0 < nanoseconds(one.setting[16:]) <= nanoseconds(one.setting)
+    """Set `Timer.late_ns` for such signals in `state`.  The `threads`, whose state it is, keep them all in order."""
+    main, periodic = threads[0], [one for one in state.timers if _is_periodic(one)]
+    queues = [*zip(threads, state.threads, strict=True), (main, None)]
+    numbers = {
+        signal_number(info)
+        for thread, own in queues
+        for info in (own or state).pending
+        if _sender(info, periodic) and thread.saved_mask >> signal_number(info) - 1 & 1
     }
-    queues = [*zip(threads, (one.pending for one in state.threads), strict=True), (threads[0], state.pending)]
-    of_timers: set[int] = set()
-    of_others: set[int] = set()
-    for thread, queue in queues:
-        for info in queue:
-            (code, number, _), signo = _INFO.unpack_from(info), signal_number(info)
-            is_late = code == _SI_TIMER and number in periodic and thread.saved_mask >> signo - 1 & 1
-            (of_timers if is_late else of_others).add(signo)
-    if numbers := of_timers - of_others:  # other signals of the same number would change their turn
-        with scratch_in(threads[0]) as scratch:
-            for thread, queue in queues:
-                for signo in numbers.intersection(map(signal_number, queue)):
-                    _take_signals(thread, signo, periodic, scratch)
-                queue[:] = [info for info in queue if signal_number(info) not in numbers]
-            arm_timers(threads[0], [timer for timer in state.timers if timer.late_ns], scratch)
+    if not numbers:
+        return
+    with scratch_in(main) as scratch:
+        taken = [list(_take(thread, numbers, periodic, scratch, is_shared=own is None)) for thread, own in queues]
+        for (thread, own), infos in zip(queues, taken, strict=True):
+            queue = (own or state).pending
+            queue[:] = [*(info for info in queue if signal_number(info) not in numbers), *infos]
+            for info in infos:
+                queue_signal(thread, info, state.pid, own.tid if own else 0, periodic, scratch)
 
 
-def _take_signals(thread: Tracee, signo: int, periodic: Mapping[int, Timer], scratch: int) -> None:
-    """Disarm each timer that has sent this signal, and note how long ago that was."""
-    zeros, result = scratch + 8, scratch + 64
-    thread.write(scratch, struct.pack("=Q32x", 1 << signo - 1))
-    with contextlib.suppress(InjectedCallFailed):  # none is left
-        while thread.call(Call.RT_SIGTIMEDWAIT, scratch, result, zeros, 8):
-            code, number, overruns = _INFO.unpack(thread.read(result, _INFO.size))
-            if code != _SI_TIMER or number not in periodic:  # it has only just arrived
-                thread.call(Call.RT_SIGQUEUEINFO, thread.call(Call.GETPID), signo, result)
-                return
-            thread.call(Call.TIMER_SETTIME, number, 0, zeros, result)
-            timer, left_ns = periodic[number], nanoseconds(thread.read(result + 16, 16))
-            timer.late_ns += max(1, (overruns + 1) * nanoseconds(timer.setting) - left_ns)
+def queue_signal(thread: Tracee, info: bytes, pid: int, tid: int, timers: Sequence[Timer], scratch: int) -> None:
+    """Have `thread` queue a signal for itself, or without `tid` the main thread for its process.
+
+    The kernel accepts a siginfo with SI_USER or SI_TKILL only from its receiver.  A late timer sends its own signal.
+    """
+    if (timer := _sender(info, timers)) is None or not timer.late_ns:
+        thread.write(scratch, info)
+        receiver = (Call.RT_TGSIGQUEUEINFO, pid, tid) if tid else (Call.RT_SIGQUEUEINFO, pid)
+        thread.call(*receiver, signal_number(info), scratch)
+        return
+    thread.call(Call.CLOCK_GETTIME, timer.clock, scratch)
+    expiry_ns = max(1, _nanoseconds(thread.read(scratch, _TIME.size)) - timer.late_ns)
+    thread.write(scratch, timer.setting[: _TIME.size] + _TIME.pack(*divmod(expiry_ns, 10**9)))
+    thread.call(Call.TIMER_SETTIME, timer.number, _TIMER_ABSTIME, scratch, 0)
+    until_s = time.monotonic() + _EXPIRY_S
+    while not any(_sender(one, [timer]) for one in thread.pending(shared=not tid)):  # it takes an interrupt
+        if time.monotonic() > until_s:
+            raise TimeoutError(f"timer {timer.number} has not sent its signal")
+
+
+def _take(
+    thread: Tracee, numbers: set[int], periodic: Sequence[Timer], scratch: int, *, is_shared: bool
+) -> Iterator[bytes]:
+    """Dequeue the signals with these numbers.  Disarm each timer that has sent one, and note how long ago that was."""
+    for signo in filter(numbers.__contains__, map(signal_number, thread.pending(shared=is_shared))):
+        thread.write(scratch, struct.pack("=Q16x", 1 << signo - 1))  # signal set, zero timeout
+        with contextlib.suppress(InjectedCallFailed):  # the kernel drops the signal of a timer that was disarmed
+            thread.call(Call.RT_SIGTIMEDWAIT, scratch, scratch, scratch + 8, 8)
+            if timer := _sender(info := thread.read(scratch, _INFO_BYTES), periodic):
+                thread.write(scratch, bytes(2 * _TIME.size))
+                thread.call(Call.TIMER_SETTIME, timer.number, 0, scratch, scratch)
+                left_ns, periods = _nanoseconds(thread.read(scratch + 16, 16)), _INFO.unpack_from(info)[2] + 1
+                timer.late_ns += max(1, periods * _nanoseconds(timer.setting) - left_ns)
+            yield info
+
+
+def _sender(info: bytes, timers: Sequence[Timer]) -> Timer | None:
+    code, number, _ = _INFO.unpack_from(info)
+    return next((timer for timer in timers if (code, number) == (_SI_TIMER, timer.number)), None)
+
+
+def _is_periodic(timer: Timer) -> bool:
+    """Whether it has a period, and has not been set anew since it last expired."""
+    return 0 < _nanoseconds(timer.setting[_TIME.size :]) <= _nanoseconds(timer.setting)
+
+
+def _nanoseconds(raw: bytes) -> int:
+    """The value of the struct timespec with which `raw` begins."""
+    seconds, rest = _TIME.unpack_from(raw)
+    return int(seconds * 10**9 + rest)

@@ -122,21 +122,24 @@ def test_it_stays_while_it_has_what_a_move_would_change(home, reason, taking, en
         migrate(home, job, 2)
 
 
-def test_a_timer_comes_home_with_its_overruns_and_one_signal(home):
+def test_a_timer_comes_home_with_its_overruns_and_one_signal_in_its_turn(home):
     """The timer has a period of 100 s, and has first expired 250 s ago."""
     event = "struct.pack('qiii44x', 0, 40, {}, os.getpid())"
     arm = "libc.timer_settime({}, 1, struct.pack('4q', 100, 0, int(time.time()) - {}, 0), None)"
+    send = "libc.sigqueue(os.getpid(), 40, {})"
     with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
         ask(job, "import signal, time; timers = ctypes.c_long(), ctypes.c_long(); signal.pthread_sigmask(0, [40])")
         for index, notify in enumerate((4, 0)):  # for the thread, and for the process
             assert ask(job, f"libc.timer_create(0, {event.format(notify)}, ctypes.byref(timers[{index}]))") == "0"
         migrate(home, job, 2)
-        assert ask(job, f"{arm.format('timers[0]', 250)}, {arm.format('timers[1]', 750)}") == "(0, 0)"
+        ask(job, f"{send.format(1)}, {arm.format('timers[0]', 250)}, {arm.format('timers[1]', 750)}, time.sleep(0.1)")
+        ask(job, send.format(2))
         assert "the blocked signal of one of its timers" in home.run(["migrate", str(job.pid), "3"], check=False).stderr
         with failing(home, f"home-last-step-{job.pid}"):
             assert home.run(["migrate", str(job.pid), "home"], check=False).returncode
         migrate(home, job, "home")
-        assert ask(job, "len([*iter(lambda: signal.sigtimedwait([40], 0), None)])") == "2"
+        taken = "[(info.si_code, info.si_status) for info in iter(lambda: signal.sigtimedwait([40], 0), None)]"
+        assert ask(job, taken) == "[(-2, 0), (-1, 1), (-2, 0), (-1, 2)]"  # SI_TIMER, SI_QUEUE; the thread's is first
         assert ask(job, "[*map(libc.timer_getoverrun, timers)]") == "[2, 7]"
 
 
