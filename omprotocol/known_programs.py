@@ -53,6 +53,8 @@ class ProgramProfile(NamedTuple):
     """It reads files of its cgroup again and again, and its results do not depend on them."""
     repeats_reads: bool = False
     """It repeats a read that a signal has ended, unless the handler raises an exception, which may lose data anyway."""
+    sends_no_empty_packets: bool = False
+    """It makes pairs of sockets for packets only to learn whether a child has started its program."""
     dispatches_calls: bool = False
     """It may use syscall user dispatch, which Linux shows only from 6.4 on.  So it does not move."""
 
@@ -117,6 +119,8 @@ _ROWS: Final = (
         _tools("gcc", "g++", "cc1", "cc1plus", "clang", "as", "collect2", "ld", "ld.bfd", "ld.gold"),
         ProgramProfile(reads_process_files=False),
     ),
+    # It starts its linker so: spawn in Rust's library/std/src/sys/process/unix/unix.rs.
+    ("rustc", ProgramProfile(sends_no_empty_packets=True)),
     # Compiled modules: gcc/cp/module.cc.
     ("cc1plus", ProgramProfile(maps_finished=(".gcm",), maps_unfinished=(".gcm~",))),
     # Serving a linker's small reads and writes costs home more than running it.

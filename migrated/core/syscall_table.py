@@ -324,6 +324,15 @@ _SOCKET: Final = ByArgument(
     },
     _OTHER_SOCKET,
 )
+PACKET_PAIR: Final = Recall(Cause.SYSTEM_CALL, "create a pair of sockets for packets (SOCK_SEQPACKET)")
+"""A return could miss an empty packet.  The guest shim lets the call run if the program is known to send none."""
+
+
+def unless_packets(otherwise: Rule) -> Rule:
+    """The rule of socketpair(2), which is `otherwise` for any other type."""
+    return ByArgument(1, {(_SOCK_SEQPACKET,): PACKET_PAIR}, otherwise, mask=_SOCK_TYPE)
+
+
 _MSG_OOB = 1
 _URGENT: Final = Recall(Cause.NAMESPACE, "send urgent data")
 
@@ -406,7 +415,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     50: ("listen", EMULATED),
     51: ("getsockname", EMULATED),
     52: ("getpeername", AT_HOME),
-    53: ("socketpair", _SOCKET),
+    53: ("socketpair", unless_packets(_SOCKET)),
     54: ("setsockopt", _SETSOCKOPT),
     55: ("getsockopt", _GETSOCKOPT),
     56: ("clone", _CLONE),

@@ -29,7 +29,6 @@ from migrated.criu.prefork import PreforkedHelper
 from migrated.criu.swrk import start_worker, worker_socketpair
 from migrated.criu.syscall_overrides import overridden_syscalls, restricted_ids
 from migrated.images.address_space import extend_reserved_ranges, forget_lone_vvar
-from migrated.images.empty_packets import add_empty_packets, find_empty_packets
 from migrated.images.eventfd import mark_semaphores
 from migrated.images.external_unix import forget_peers
 from migrated.images.file_sizes import forget_sizes
@@ -183,14 +182,12 @@ def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, objec
     try:
         images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
         tree = _process_tree(request.pid)
-        empty = find_empty_packets(tree, _external_inodes(request.external), request.hidden_fds)
         reserved = {pid: ranges for pid in tree if (ranges := reserved_ranges(pid))}
         with _criu_access(request, reserved):
             result = _run_worker(request, place, images_fd)
         if interrupted_threads(request.log_path):
             return dict(_DIED)
         extend_reserved_ranges(request.images_dir, reserved)
-        add_empty_packets(request.images_dir, empty)
         use_hard_links(request.images_dir)  # not in `collect`: only the host's root may follow /proc/PID/map_files
         return {"ret": result}
     except CriuError as error:

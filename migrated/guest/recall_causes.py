@@ -11,7 +11,7 @@ from migrated.core.inet_options import option_name
 from migrated.core.ioctl_requests import request_name
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import INT, Recall, Rule, decide
-from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED
+from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED, PACKET_PAIR
 from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request, with_file
 from migrated.guest.shared_mappings import new_mapping
@@ -20,7 +20,7 @@ from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import in_vfork
-from migrated.probe.status import foreign_tracer
+from migrated.probe.status import foreign_tracer, read_profile
 from migrated.probe.tree_ids import TreeIds
 from migrated.wire.recall_messages import RecallWanted
 
@@ -58,6 +58,8 @@ class RecallCauses:
         if name == "exit" and (int(status["Tgid"]) != call.tid or status["Threads"] == "1"):
             return None
         if verdict == AFTER_VFORK and not in_vfork(int(status["PPid"]), call.tid):
+            return None
+        if verdict == PACKET_PAIR and read_profile(call.tid).sends_no_empty_packets:
             return None
         if int(status["Tgid"]) not in self._tree_pids():
             return None  # CRIU

@@ -71,10 +71,5 @@ def socket_settings(images_dir: str) -> dict[str, SocketSettings]:
     }
 
 
-def ids_by_inode(images_dir: str) -> dict[int, int]:
-    """The id by which other images refer to each unix socket.  Raises ValueError, OSError."""
-    return {sock.ino: sock.id for sock in _unix_sockets(images_dir)}
-
-
 def _unix_sockets(images_dir: str) -> list[Entry]:
     return files_of_type(read(Path(images_dir, FILES)), "usk")

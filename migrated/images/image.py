@@ -48,7 +48,6 @@ _KINDS = {
     "pstree": _Kind(messages.PstreeEntry),
     "remap-fpath": _Kind(messages.RemapFilePathEntry),
     "seccomp": _Kind(messages.SeccompEntry),
-    "sk-queues": _Kind(messages.SkPacketEntry, payload_bytes=lambda entry: entry.length, magic=0x56264026),
     "tcp-stream": _Kind(
         messages.TcpStreamEntry, payload_bytes=lambda entry: entry.inq_len + entry.outq_len, magic=0x51465506
     ),

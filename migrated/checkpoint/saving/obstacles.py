@@ -38,7 +38,10 @@ _EVENTS = frozenset({COUNTER, SET, SIGNALS, TIMER, "anon_inode:[pidfd]"})
 _PAIRED = "pipe", "unix"
 _ONLY_AGAINST_MOVES = {
     one.code
-    for one in (Why.FIFO, Why.ABSTRACT_SELF_CONNECTION, Why.ABSTRACT_LISTENER, Why.UNIX_DATAGRAMS, Why.ABOUT_TO_LISTEN)
+    for one in (
+        *(Why.FIFO, Why.ABOUT_TO_LISTEN, Why.UNIX_DATAGRAMS, Why.PACKET_PAIR),
+        *(Why.ABSTRACT_SELF_CONNECTION, Why.ABSTRACT_LISTENER),
+    )
 }
 _YAMA, _ADMIN_ONLY = Path("/proc/sys/kernel/yama/ptrace_scope"), 2
 

@@ -266,6 +266,10 @@ class Why(Catalog):
     PASSES_CREDENTIALS = "descriptor {fd} is a socket that tells who has sent something", _CLOSE
     INPUT_ON_DEMAND = "descriptor {fd} is shared input that a shim has forwarded since a recall", _CLOSE
     PEEK_OFFSET = "descriptor {fd} is a socket with SO_PEEK_OFF", _CLOSE
+    PACKET_PAIR = (
+        "it has both ends of a connection for packets (SOCK_SEQPACKET)",
+        "It can move once it has closed that.",
+    )
     ABSTRACT_SELF_CONNECTION = "descriptor {fd} is connected to itself by an abstract name", _CLOSE
     SOCKET_NAME_LOST = "descriptor {fd} is a unix socket that was renamed, or bound by way of .. or a link", _CLOSE
     UNREAD_SELF_CONNECTION = "it does not accept, or read, a connection that it has made with itself", _LATER

@@ -24,6 +24,7 @@ from migrated.core.syscall_table import (
     TABLE,
     UNIX_SOCKET,
     entry_for,
+    unless_packets,
 )
 
 _RULES: Final = dict(TABLE.values())
@@ -93,7 +94,7 @@ _CHANGED: Final[dict[str, Rule]] = {
     "pidfd_open": _recall(_PIDFD),
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
     "socket": _sockets(UNIX_SOCKET),
-    "socketpair": _sockets(UNIX_SOCKET),
+    "socketpair": _sockets(unless_packets(UNIX_SOCKET)),
     "bind": _SERVER,
     "listen": _SERVER,
     "getpeername": EMULATED,

@@ -1,5 +1,7 @@
 """Which unix sockets of a tree are relayed, which move with it, and which keep it at home."""
 
+import socket
+
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere
@@ -46,6 +48,8 @@ class UnixCheck(Check):
             return reasons
         if entry.kind != "socket" or entry.inode not in self._pairs:
             return None
+        if self._known[entry.inode].type == socket.SOCK_SEQPACKET:  # see empty_packets.py
+            return [Why.PACKET_PAIR()]
         is_abstract = has_abstract_name(pid, entry.fd)
         return [Why.ABSTRACT_SELF_CONNECTION(fd=entry.fd)] if is_abstract else []
 

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import hurried, run_in_deputy
-from migrated.images.empty_packets import renew_packets
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside, open_current
 from migrated.linux.procfs import innermost_id
@@ -29,6 +28,7 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.home_end import socket_of
 from migrated.resources.unix.details import connection_name, credentials_of
+from migrated.resources.unix.empty_packets import renew_packets
 from migrated.resources.unix.messages import InternalSocket, Peer
 from migrated.resources.unix.original_pairs import SocketPair, reset_pair, take_original
 from migrated.resources.unix.unreachable_names import UnreachableNames
@@ -66,8 +66,8 @@ def read_sockets(
         ):
             continue
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
-            if one.peer:
-                renew_packets(sock, holders[one.peer][0], holders[one.peer][1].fd, known)
+            if one.peer and not renew_packets(sock, holders[one.peer][0], holders[one.peer][1].fd, known):
+                continue
             if passing and file.link in passing:
                 parts, passed = passing[file.link]
             else:

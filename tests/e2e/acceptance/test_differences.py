@@ -389,19 +389,6 @@ def library_store(trial):
             return trial.always(is_seen)
 
 
-@case("empty-packet")
-def empty_packet(trial):
-    trial.step("(ends := socket.socketpair(type=socket.SOCK_SEQPACKET)), ends[0].send(b''), ends[0].send(b'a')")
-    trial.step("ends[0].shutdown(socket.SHUT_WR)")
-    if trial.is_away:
-        with ThreadPoolExecutor(1) as thread, held(trial.host, "guest-gate") as reached:
-            failing = thread.submit(trial.home.run, ["migrate", trial.pid, "2"], check=False)
-            send_signal(trial.host, reached(), signal.SIGKILL)
-        assert failing.result().returncode
-    trial.move()
-    return trial.step("ends[1].recv(1) == b''")
-
-
 @pytest.fixture(scope="module")
 def lab(run_label):
     """The host has one of home's two processors."""

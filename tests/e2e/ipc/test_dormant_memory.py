@@ -57,7 +57,7 @@ def test_a_worker_that_touches_none_moves_on_and_gets_the_same_memory_back(home:
 def test_a_use_takes_place_at_home(home: Node, use: str) -> None:
     with family(home, "pipe", ANONYMOUS) as job:
         assert not job.move("2")
-        assert job.ask(f"a, b = socket.socketpair(type=socket.SOCK_SEQPACKET); {IS_AWAY}") == "True"
+        assert job.ask(f"a, b = socket.socketpair(); {IS_AWAY}") == "True"
         assert job.ask(f"{use}; {IS_AWAY}") == "False"
         job.leave()
         assert job.ask("page[:12]") == "b'parentparent'"

@@ -96,7 +96,7 @@ def test_a_pair_names_its_maker_as_the_peer_after_a_return(home: Node) -> None:
 def test_a_pair_names_a_maker_outside_the_tree_after_a_return(home: Node) -> None:
     """The parent has closed its copies.  A return fails before one succeeds."""
     parent = f"""import os, select, socket
-(a, b), (c, d), (e, f) = pairs = [socket.socketpair(type=kind) for kind in (1, 5, 1)]
+(a, b), (c, d), (e, f) = pairs = [socket.socketpair() for _ in range(3)]
 a.send(b'read away, '), c.send(b'read away'), (loop := select.epoll()).register(b, select.EPOLLIN)
 if not os.fork():
     exec({PAIRS!r})
@@ -107,14 +107,14 @@ if not os.fork():
         home.wait_for(lambda: not home.path_of(f"/proc/{job.pid}/fd/0").is_symlink(), "the parent's closes")
         for place in ("2", "3"):
             home.run(["migrate", worker, place])
-        ask(job, "b.recv(99), d.recv(99), a.send(b'unread'), a.shutdown(1), c.send(b''), c.send(b'p'), e.close()")
+        ask(job, "b.recv(99), d.recv(99), a.send(b'unread'), a.shutdown(1), c.send(b'p'), e.close()")
         with failing(home, f"home-last-step-{worker}"):
             assert home.run(["migrate", worker, "home"], check=False).returncode
         home.run(["migrate", worker, "home"])
         assert ask(job, "set(map(peer, (a, b, c, d, f)))") == f"{{{job.pid}}}"
         assert ask(job, "loop.poll(0) == [(b.fileno(), select.EPOLLIN)]") == "True"
-        got = ask(job, "[end.recv(99, socket.MSG_DONTWAIT) for end in (b, b, d, d, f)]")
-        assert got == "[b'unread', b'', b'', b'p', b'']"
+        got = ask(job, "[end.recv(99, socket.MSG_DONTWAIT) for end in (b, b, d, f)]")
+        assert got == "[b'unread', b'', b'p', b'']"
         assert ask(job, "c.close() or d.recv(9, socket.MSG_DONTWAIT)") == "b''"
 
 
@@ -132,14 +132,30 @@ def test_a_connection_within_the_tree_names_both_its_ends_after_a_return(home: N
         assert ask(job, "a.close() or os.wait()[1]") == "0"
 
 
-def test_empty_packets_move_although_they_have_been_peeked_at(home: Node) -> None:
-    """As by a move that has failed, or for a recovery point."""
+def test_a_pair_for_packets_stays_at_home_with_its_empty_packets(home: Node) -> None:
+    """A move would miss both: a peek has hidden the first, and the last looks like the end."""
     with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
-        ask(job, "a, b = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK); 0")
-        for place in (2, 3, "home"):
-            assert ask(job, "a.send(b''), a.send(b'a'), b.recv(9, socket.MSG_PEEK)") == "(0, 1, b'')"
-            migrate(home, job, place)
-            assert ask(job, "b.recv(9), b.recv(9), select.select([b], [], [], 0)[0]") == "(b'', b'a', [])"
+        at_home = ask(job, NAMESPACE)
+        migrate(home, job, 2)
+        assert ask(job, f"a, b = socket.socketpair(type=socket.SOCK_SEQPACKET); {NAMESPACE}") == at_home
+        ask(job, "b.setsockopt(1, socket.SO_PASSCRED, 1), [*map(a.send, (b'', b'a', b''))], a.shutdown(socket.SHUT_WR)")
+        assert ask(job, "b.recv(9, socket.MSG_PEEK)") == "b''"
+        assert "it has both ends" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
+        taken = "[(data, len(sender)) for data, sender, *_ in (b.recvmsg(9, 99) for _ in range(4))]"
+        assert ask(job, taken) == "[(b'', 1), (b'a', 1), (b'', 1), (b'', 0)]"
+        ask(job, "a.close(), b.close()")
+        migrate(home, job, 2)
+
+
+def test_rustc_makes_its_pair_for_packets_away(home: Node) -> None:
+    folder = home.run(["mktemp", "-d"], user="om").stdout.strip()
+    home.run(["cp", PYTHON, f"{folder}/rustc"], user="om")
+    with start(home, f"{folder}/rustc", "/tmp/evaluator.py", user="om") as job:
+        migrate(home, job, 2)
+        away = ask(job, NAMESPACE)
+        assert ask(job, f"a, b = socket.socketpair(type=socket.SOCK_SEQPACKET); a.send(b'error'); {NAMESPACE}") == away
+        migrate(home, job, "home")
+        assert ask(job, "b.recv(9)") == "b'error'"
 
 
 def test_a_job_connects_to_its_own_listener_without_a_recall(home: Node) -> None:

@@ -59,7 +59,7 @@ def obey(sock, commands):
             os.write(commands, b"r")
             answer = read_all(receive_pipe(sock))
         elif word == "inside":
-            left, right = socket.socketpair(socket.AF_UNIX, KIND)
+            left, right = socket.socketpair()
             with left, right:
                 finish(send_pipe(left))
                 answer = read_all(receive_pipe(right))

@@ -64,10 +64,9 @@ def _again(held: ExitStack, *socks: socket.socket) -> list[socket.socket]:
     return [held.enter_context(socket.socket(fileno=os.dup(end))) for end in ends if end is not None]
 
 
-@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_SEQPACKET])
 @pytest.mark.root
-def test_a_pair(held: ExitStack, kind: int) -> None:
-    left, right = map(held.enter_context, socket.socketpair(socket.AF_UNIX, kind))
+def test_a_pair(held: ExitStack) -> None:
+    left, right = map(held.enter_context, socket.socketpair())
     data = os.urandom(60000)
     left.sendall(data)
     right.sendall(b"back")
@@ -78,6 +77,20 @@ def test_a_pair(held: ExitStack, kind: int) -> None:
     assert (new_left.recv(10), new_left.recv(10)) == (b"back", b"")
     assert [os.get_blocking(one.fileno()) for one in (new_left, new_right)] == [False, True]
     assert left.recv(10) == b"back"
+
+
+@pytest.mark.root
+def test_empty_packets_are_found_twice_or_the_socket_is_left_out(held: ExitStack) -> None:
+    left, right = map(held.enter_context, socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK))
+    packets = [b"", b"a", b""]
+    assert list(map(left.send, packets)) == [0, 1, 0]
+    for _ in range(2):
+        _, new_right = _again(held, left, right)
+        assert [new_right.recv(9) for _ in packets] == packets
+    left.shutdown(socket.SHUT_WR)
+    assert _again(held, left, right) == []
+    assert [right.recv(9) for _ in packets] == packets
+    assert len(_again(held, left, right)) == 2
 
 
 @pytest.mark.root

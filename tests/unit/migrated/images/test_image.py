@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from migrated.images.file_sizes import forget_sizes
 from migrated.images.image import decode, decode_first, edit, frame, read, read_first, records
-from migrated.images.messages import FileEntry, GhostFileEntry, InventoryEntry, SkPacketEntry
+from migrated.images.messages import FileEntry, GhostFileEntry, InventoryEntry, TcpStreamEntry
 from tests.support.images import HEADER, image_bytes, task, write_image
 
 
@@ -54,11 +54,15 @@ def test_editing_a_missing_image_does_not_create_it(tmp_path: Path) -> None:
 
 
 def test_payloads_follow_their_entries() -> None:
-    packets = [(SkPacketEntry(id_for=1, length=len(data)), data) for data in (b"abc", b"", b"d")]
+    options = {"opt_mask": 0, "snd_wscale": 0, "mss_clamp": 0}
+    packets = [
+        (TcpStreamEntry(inq_len=len(data), inq_seq=0, outq_len=0, outq_seq=0, **options), data)
+        for data in (b"abc", b"", b"d")
+    ]
     raw = HEADER + b"".join(frame(entry) + data for entry, data in packets)
-    assert list(records("sk-queues.img", raw)) == packets
+    assert list(records("tcp-stream-1.img", raw)) == packets
     with pytest.raises(ValueError, match="cut short"):
-        list(records("sk-queues.img", raw[:-1]))
+        list(records("tcp-stream-1.img", raw[:-1]))
     assert decode_first("ghost-file-1f.img", image_bytes(GhostFileEntry(ino=7)) + b"contents").ino == 7
 
 
