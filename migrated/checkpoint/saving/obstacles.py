@@ -39,7 +39,7 @@ _PAIRED = "pipe", "unix"
 _ONLY_AGAINST_MOVES = {
     one.code
     for one in (
-        *(Why.FIFO, Why.ABOUT_TO_LISTEN, Why.UNIX_DATAGRAMS, Why.PACKET_PAIR),
+        *(Why.FIFO, Why.OPENED_ANEW, Why.ABOUT_TO_LISTEN, Why.UNIX_DATAGRAMS, Why.PACKET_PAIR),
         *(Why.ABSTRACT_SELF_CONNECTION, Why.ABSTRACT_LISTENER),
     )
 }

@@ -206,8 +206,8 @@ class Why(Catalog):
         "it reads {path}, which a process that stays has mapped writable",
         "It can move once that process has unmapped the file.",
     )
-    CLOSE_IS_WATCHED = (
-        "it writes {path} through a mapping or with O_DIRECT, and a watcher would take a move for its close",
+    OPENED_ANEW = (
+        "it writes {path} with O_DIRECT or only through a mapping, so a watcher would take a move for its close",
         "It can move once it has closed and unmapped that file.",
     )
     MAPPED_BELOW_MFS = "it has a file of another node mapped shared", _UNMAP

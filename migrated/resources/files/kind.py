@@ -20,6 +20,7 @@ from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.kernel_files import kernel_file_reasons
 from migrated.resources.files.later_mounts import PlacerMounts
 from migrated.resources.files.memfd import PREFIX
+from migrated.resources.files.opened_anew import opened_anew
 from migrated.resources.files.placed_home import PlacerFiles
 from migrated.resources.files.placed_host import set_up_files
 from migrated.resources.interface.check import Check
@@ -56,7 +57,8 @@ class FilesCheck(Check):
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]
-        return [*self._memfd_reasons(everything), *_former_name_reasons(everything), *self._root_reasons()]
+        anew = [Why.OPENED_ANEW(path=path)] if (path := opened_anew(tree)) else []
+        return [*self._memfd_reasons(everything), *_former_name_reasons(everything), *self._root_reasons(), *anew]
 
     def _root_reasons(self) -> list[Reason]:
         """Refuse a tree with several root directories: an orphan would come home with that of the first process."""

@@ -11,8 +11,6 @@ from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.probe.inotify_marks import INOTIFY_LINK, has_watches
-from migrated.probe.tree import Survey
-from migrated.resources.inotify.close_watchers import watched_for_close
 from migrated.resources.inotify.guest_side import GuestInotify
 from migrated.resources.inotify.home_side import HomeInotify
 from migrated.resources.interface.check import Check
@@ -27,9 +25,6 @@ class InotifyCheck(Check):
         if has_watches(pid, entry.fd):
             return [Why.WATCHES_FILES(fd=entry.fd)]
         return [Why.UNREAD_INOTIFY()] if _has_events(pid, entry.fd) else []
-
-    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
-        return [Why.CLOSE_IS_WATCHED(path=path)] if (path := watched_for_close(tree)) else []
 
 
 def _has_events(pid: int, fd: int) -> bool:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from migrated.linux.fs_syscalls import CLOSE_WRITE, MODIFY
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start, tmp_on_disk
 from tests.support.close_watch import CloseWatch
@@ -66,16 +65,19 @@ def test_a_file_is_closed_once_and_an_unnamed_one_can_be_linked(home: Node, rout
     ["libc.mmap(0, 9, 3, 1, fd, ctypes.c_long()), os.close(fd)", "fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)"],
     ids=["only mapped", "direct"],
 )
-def test_a_job_stays_while_a_watcher_would_take_its_move_for_a_close(home: Node, use: str) -> None:
-    folder = home.run(["mktemp", "-d"], user="om").stdout.strip()
+def test_a_watcher_that_begins_late_sees_one_close_of_a_file_that_no_move_can_pass_on(home: Node, use: str) -> None:
+    """Not on overlayfs, which reports the close of the descriptor although a mapping is left."""
+    folder = home.run(["mktemp", "-d", "-p", "/dev/shm"], user="om").stdout.strip()
     with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        migrate(home, job, 2)
         ask(job, f"import fcntl; os.ftruncate(fd := os.open('{folder}/file', os.O_CREAT | os.O_RDWR), 9); {use}")
-        with start(home, PYTHON, "/tmp/evaluator.py", user="om") as watcher:
-            ask(watcher, f"libc.inotify_add_watch(fd := libc.inotify_init(), b'{folder}', {CLOSE_WRITE})")
+        with CloseWatch(home.path_of(folder)) as watch:
+            for place in (3, "home"):
+                migrate(home, job, place)
             refused = home.run(["migrate", str(job.pid), "2"], check=False)
-            assert "a watcher would take a move for its close" in refused.stderr
-            ask(watcher, f"libc.inotify_add_watch(fd, b'{folder}', {MODIFY})")
-            migrate(home, job, 2)
+            assert ("a watcher would take a move for its close" in refused.stderr, watch.closed()) == (True, [])
+            job.stdin.close()
+            assert (job.wait(60), watch.closed(1)) == (0, ["file"])
 
 
 def test_a_file_that_is_no_longer_appended_to_is_written_at_its_offset(home: Node) -> None:

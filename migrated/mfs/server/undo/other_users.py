@@ -37,7 +37,7 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
     uses, waiting, inodes = OtherUses(set(), set()), with_ancestors(job), {inode for _, inode in changed}
     for pid in set(all_pids()) - {server, os.getpid()}:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError, ProcessGone):
-            is_server = is_file_server(pid)
+            is_server = _is_file_server(pid)
             is_own = pid in waiting or descends_from(pid, job)
             for key, is_directory, access in _references(_descriptors(pid), changed):
                 if is_server and (is_directory or not access):
@@ -49,11 +49,11 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
             uses.held.update(key for key, _, _ in _references(_mappings(pid, inodes), changed))
             if not is_server:
                 marks = (mark for fd in inotify_descriptors(pid) for mark in read_marks(pid, fd))
-                uses.seen.update(watched_files(pid, marks, changed))
+                uses.seen.update(_watched_files(pid, marks, changed))
     return uses
 
 
-def is_file_server(pid: int) -> bool:
+def _is_file_server(pid: int) -> bool:
     """One keeps a descriptor or a watch of every name that its host has asked for.  Raises OSError."""
     return read_proc(pid, "comm").strip() == _FILE_SERVER
 
@@ -76,7 +76,7 @@ def _references(links: list[str], changed: Collection[Key]) -> Iterator[tuple[Ke
                 yield key, stat.S_ISDIR(status.st_mode), os.lstat(link).st_mode & (stat.S_IRUSR | stat.S_IWUSR)
 
 
-def watched_files(pid: int, marks: Iterable[Mark], files: Collection[Key]) -> Iterator[Key]:
+def _watched_files(pid: int, marks: Iterable[Mark], files: Collection[Key]) -> Iterator[Key]:
     """Those of the `files` that these watches of a process are on.  Raises OSError.
 
     A watch does not show its subvolume, so it counts for the file with its inode number in each.
