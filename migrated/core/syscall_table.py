@@ -712,7 +712,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     434: ("pidfd_open", _in_tree(0)),
     435: ("clone3", _CLONE3),
     436: ("close_range", ANYWHERE),
-    437: ("openat2", AT_HOME),
+    437: ("openat2", RECALL),  # its flags are in memory, so its lookup could not be examined
     438: ("pidfd_getfd", ANYWHERE),
     439: ("faccessat2", AT_HOME),
     440: ("process_madvise", ANYWHERE),
@@ -762,9 +762,23 @@ def entry_for(number: int) -> tuple[str, Rule]:
     return TABLE.get(number, (f"system call {number}", RECALL))
 
 
-PLAIN_LOOKUPS: Final = numbers_of("execve open stat lstat readlink access chdir")
-LOOKUPS: Final = (*PLAIN_LOOKUPS, *numbers_of("openat newfstatat readlinkat faccessat statx faccessat2"))
-"""The calls that look up a path; after the plain ones, those that begin at a directory.  With STATS_OPTION they are
-also intercepted whenever they come from OWN_CODE, which in Go makes all system calls."""
+LOOKUPS: Final = {
+    number: positions
+    for positions, names in (
+        ((0,), "execve open creat stat lstat statfs readlink access chdir truncate mkdir rmdir mknod unlink"),
+        ((0,), "chmod chown lchown utime utimes"),
+        ((0,), "setxattr lsetxattr getxattr lgetxattr listxattr llistxattr removexattr lremovexattr"),
+        ((1,), "symlink execveat openat newfstatat statx readlinkat faccessat faccessat2 mkdirat mknodat unlinkat"),
+        ((1,), "fchmodat fchmodat2 fchownat futimesat utimensat"),
+        ((2,), "symlinkat"),
+        ((0, 1), "rename link"),
+        ((1, 3), "renameat renameat2 linkat"),
+    )
+    for number in numbers_of(names)
+}
+"""The calls that look up paths on a host, with the positions of those arguments.  With STATS_OPTION they are also
+intercepted whenever they come from OWN_CODE, which in Go makes all system calls."""
+(FIRST_AT_CALL,) = numbers_of("openat")
+"""From this number on, the argument before a path is the directory at which it begins."""
 OPEN_FLAGS: Final = dict(zip(numbers_of("open openat"), (1, 2), strict=True))
 """The argument that has the flags of an open.  With STATS_OPTION, one with LARGE_FILE is intercepted from any code."""

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 from migrated.core.errors import ProcessGone
 from migrated.core.fuse_root import KERNEL_DIRECTORY
 from migrated.core.syscall_rules import LARGE_FILE, QUESTION_FLAGS, is_own_code
-from migrated.core.syscall_table import LOOKUPS, OPEN_FLAGS, PLAIN_LOOKUPS, TABLE
+from migrated.core.syscall_table import FIRST_AT_CALL, LOOKUPS, OPEN_FLAGS, TABLE
 from migrated.jail.path_walk import AT_FDCWD, Unresolved, open_descriptor, open_path, user_of
 from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES
@@ -86,8 +86,14 @@ def is_examined(call: InterceptedCall) -> bool:
 
 def examine(call: InterceptedCall, root: int, originals: Container[int]) -> HomeNeed | StatNeed | None:
     """What the call needs; None if it may run here.  `originals`: the guest's PIDs that home has.  May block."""
+    positions = (1,) if is_question(call) else LOOKUPS[call.number]
+    return next(filter(None, (_need_at(call, position, root, originals) for position in positions)), None)
+
+
+def _need_at(call: InterceptedCall, position: int, root: int, originals: Container[int]) -> HomeNeed | StatNeed | None:
+    """`position`: that of a path among the call's arguments."""
     try:
-        lookup = _decode(call)
+        lookup = _decode(call, position)
         need = _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup)
         if isinstance(need, HomeNeed) and _OF_PROCESSES.fullmatch(lookup.path):
             status = read_status(call.tid)
@@ -98,12 +104,13 @@ def examine(call: InterceptedCall, root: int, originals: Container[int]) -> Home
         return None  # the kernel reports the error
 
 
-def _decode(call: InterceptedCall) -> _Lookup:
+def _decode(call: InterceptedCall, position: int) -> _Lookup:
     name = TABLE[call.integer(2) if is_question(call) else call.number][0]
-    verb, directory, address, flags = name.removesuffix("at"), call.integer(0), call.words[1], 0
-    if call.number in PLAIN_LOOKUPS:
-        directory, address = AT_FDCWD, call.words[0]
-    if verb == "open":
+    verb, address, flags = name.removesuffix("at"), call.words[position], 0
+    directory = call.integer(position - 1) if call.number >= FIRST_AT_CALL else AT_FDCWD
+    if name == "creat":
+        verb, flags = "open", os.O_WRONLY
+    elif verb == "open":
         flags = call.integer(4 if is_question(call) else OPEN_FLAGS[call.number])
     elif (
         verb == "readlink"

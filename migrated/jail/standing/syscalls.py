@@ -19,7 +19,6 @@ from migrated.core.syscall_table import (
     AT_HOME,
     EMULATED,
     POLLS_OPTION,
-    RECALL,
     STATS_OPTION,
     TABLE,
     UNIX_SOCKET,
@@ -85,7 +84,6 @@ _PIDFD: Final = "open a pidfd"
 _CHANGED: Final[dict[str, Rule]] = {
     "open": _open(1),
     "openat": _open(2),
-    "openat2": RECALL,
     "mmap": _narrowed(
         _RULES["mmap"], ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, ANYWHERE, mask=_MAP_SHARED_ANONYMOUS)
     ),

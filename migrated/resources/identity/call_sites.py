@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from migrated.core.syscall_rules import is_intercepted, verdicts
-from migrated.core.syscall_table import TABLE, numbers_of
+from migrated.core.syscall_table import LOOKUPS, TABLE, numbers_of
 from migrated.core.unhooked_calls import OUTPUT_POSITIONS
 from migrated.core.x86 import Call
 from migrated.jail.standing.syscalls import childless_entry_for
@@ -23,10 +23,10 @@ def _numbers(names: str) -> frozenset[int]:
 
 RT_SIGRETURN: Final = 15
 (_CONNECT,) = _numbers("connect")
-REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|lseek|mmap|f?access(at2?)?|readlink(at)?|chdir")})
+OPENS: Final = _numbers("open(at)?|creat|execve")
+"""The calls that the library makes itself, and whose result translate.c examines, since it may be the jail's."""
+REPLACED: Final = frozenset({*STATS, *LOOKUPS, *_numbers("rt_sigaction|lseek|mmap")}) - OPENS
 """The calls that translate.c makes in place of the library."""
-OPENS: Final = _numbers("open(at)?|execve")
-"""The calls whose result translate.c examines, since it may be the jail's."""
 MAY_BLOCK: Final = _numbers(
     r"open(at2?)?|creat|ioctl|fcntl|flock|connect|send(to|m?msg)|sem(timed)?op|msg(snd|rcv)|mq_timed.*"
     r"|writev|io_.*(getevents|enter)|futex_wait|syslog|request_key|execve"

@@ -16,6 +16,7 @@ enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, SEEK_END = 2, STDERR 
 enum { AT_EMPTY_PATH = 0x1000, AT_STATX_DONT_SYNC = 0x4000 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
+enum { RENAME = 82, LINK = 86, SYMLINK = 88, RENAMEAT = 264, LINKAT, SYMLINKAT, UTIMENSAT = 280, RENAMEAT2 = 316, EXECVEAT = 322, FCHMODAT2 = 452 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
 enum { EPERM = 1, ENOENT = 2, EINTR = 4, ENXIO = 6, EAGAIN = 11, EACCES = 13, EXDEV = 18, EROFS = 30, ELOOP = 40, ENOMSG = 42 };
 enum { FUSE_MAGIC = 0x65735546, ST_RDONLY = 1, ST_NOEXEC = 8 };
@@ -223,15 +224,24 @@ static long translated_call(const struct registers *asked) {
     return result == -EINTR ? repeat_unless_blocked(asked) : result;
 }
 
-/* The path that a call looks up, or null. Sets `directory` to where it begins. */
-static const char *path_of(const struct registers *asked, long *directory) {
-    long number = asked->rax;
-    *directory = AT_FDCWD;
-    if (number == OPEN || number == STAT || number == LSTAT || number == ACCESS || number == READLINK) return (char *)asked->rdi;
-    if (number == EXECVE || number == CHDIR) return (char *)asked->rdi;
-    *directory = asked->rdi;
-    if (number == OPENAT || number == NEWFSTATAT || number == STATX || number == READLINKAT) return (char *)asked->rsi;
-    return number == FACCESSAT || number == FACCESSAT2 ? (char *)asked->rsi : 0;
+/* A bit for each argument of a call that is a path which it looks up: as LOOKUPS in core/syscall_table.py. */
+static int path_arguments(long number) {
+    static const unsigned char plain[] = {OPEN, STAT, LSTAT, ACCESS, EXECVE, 76, CHDIR, 83, 84, CREAT, 87, READLINK, 90, 92, 94,
+                                          132, 133, STATFS, 188, 189, 191, 192, 194, 195, 197, 198, 235};
+    for (unsigned at = 0; at < sizeof plain; at++)
+        if (number == plain[at]) return 1;
+    if (number == RENAME || number == LINK) return 1 | 2;
+    if (number == RENAMEAT || number == LINKAT || number == RENAMEAT2) return 2 | 8;
+    if (number == SYMLINKAT) return 4;
+    if (number == SYMLINK || (number >= OPENAT && number <= FACCESSAT) || number == UTIMENSAT || number == EXECVEAT) return 2;
+    return number == STATX || number == FACCESSAT2 || number == FCHMODAT2 ? 2 : 0;
+}
+
+/* The path in the argument with this index.  Sets `directory` to where it begins. */
+static const char *path_at(const struct registers *asked, int index, long *directory) {
+    const long *arguments = &asked->rdi;
+    *directory = asked->rax < OPENAT ? AT_FDCWD : arguments[index - 1];
+    return (char *)arguments[index];
 }
 
 static int prefix_length(const char *text, const char *prefix) {
@@ -306,24 +316,31 @@ static int is_link_of_jail(const char *path, const char *text, long bytes) {
     return bytes >= (long)sizeof KERNEL_DIRECTORY && prefix_length(text, KERNEL_DIRECTORY);
 }
 
+/* Whether the result of a call may be the jail's, for one of its paths. */
+static int is_in_doubt(const struct registers *asked, long result, long directory, const char *path, long flags) {
+    long number = asked->rax;
+    int is_open = number == OPEN || number == OPENAT;
+    if (result == -ENOENT) return hints_in(path) & NUMBERED || is_led_away(directory, path);
+    if (result == -EACCES) return is_open || number == CREAT || number == EXECVE || number == EXECVEAT || hints_in(path) & NUMBERED;
+    if (is_open) return result == -ENXIO || (result >= 0 && has_opened_jail(result, path, flags));
+    if (!result) return path[0] && has_found_no_type(asked);
+    if (result < 0 || (number != READLINK && number != READLINKAT)) return 0;
+    return is_link_of_jail(path, (char *)(number == READLINK ? asked->rsi : asked->rdx), result);
+}
+
 /* Returns the result of a call that has returned `result`. If that may be the jail's, the guest shim examines the path
  * (guest/covers/examined_lookups.py), and the call is repeated, perhaps at home. */
 static long after_lookup(const struct registers *asked, long result) {
-    long directory, number = asked->rax, flags = number == OPEN ? asked->rsi : asked->rdx;
-    const char *path = path_of(asked, &directory);
-    int is_open = number == OPEN || number == OPENAT, is_in_doubt = 0;
-    if (!path) return result;
-    if (result == -ENOENT) is_in_doubt = hints_in(path) & NUMBERED || is_led_away(directory, path);
-    else if (result == -EACCES) is_in_doubt = is_open || number == EXECVE;
-    else if (is_open) is_in_doubt = result == -ENXIO || (result >= 0 && has_opened_jail(result, path, flags));
-    else if (!result && path[0]) is_in_doubt = has_found_no_type(asked);
-    else if ((number == READLINK || number == READLINKAT) && result > 0)
-        is_in_doubt = is_link_of_jail(path, (char *)(number == READLINK ? asked->rsi : asked->rdx), result);
-    if (!is_in_doubt) return result;
-    if (is_open && result >= 0) promptly(CLOSE, result, 0, 0);
-    struct registers question = {NEWFSTATAT, directory, (long)path, number, QUESTION_FLAGS, flags, 0, 0};
-    while (call(&question, 0) == -EINTR) continue;
-    return translated_call(asked);
+    long directory, number = asked->rax, flags = number == OPEN ? asked->rsi : asked->rdx, has_asked = 0;
+    for (int index = 0, paths = path_arguments(number); paths >> index; index++) {
+        const char *path = paths >> index & 1 ? path_at(asked, index, &directory) : 0;
+        if (!path || !is_in_doubt(asked, result, directory, path, flags)) continue;
+        if ((number == OPEN || number == OPENAT) && result >= 0) promptly(CLOSE, result, 0, 0);
+        struct registers question = {NEWFSTATAT, directory, (long)path, number, QUESTION_FLAGS, flags, 0, 0};
+        while (call(&question, 0) == -EINTR) continue;
+        has_asked = 1;
+    }
+    return has_asked ? translated_call(asked) : result;
 }
 
 /* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files. */
@@ -345,7 +362,7 @@ static long access_as_at_home(const struct registers *asked) {
     long directory, mode = asked->rax == ACCESS ? asked->rsi : asked->rdx;
     long flags = (mode & W_OK ? ST_RDONLY : 0) | (mode & X_OK ? ST_NOEXEC : 0);
     if (!flags || !table.count) return 0;
-    const char *path = path_of(asked, &directory);
+    const char *path = path_at(asked, asked->rax != ACCESS, &directory);
     long follows = asked->rax == FACCESSAT2 && asked->r10 & AT_SYMLINK_NOFOLLOW ? O_NOFOLLOW : 0;
     long fd = promptly(OPENAT, directory, (long)path, O_PATH | O_CLOEXEC | follows);
     if (fd < 0) return 0;

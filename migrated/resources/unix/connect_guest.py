@@ -18,6 +18,7 @@ from migrated.core import name_services
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import InterceptedCall, answer
+from migrated.linux.syscalls import open_on_mount
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.sockets.sent_descriptors import read_memory
 from migrated.probe.sockets.state import has_peer
@@ -103,7 +104,8 @@ class GuestConnects(PendingSyscalls):
             if not path.startswith("/"):
                 request.name = os.path.join(os.readlink(b"/proc/%d/cwd" % call.tid), request.name)
         except FileNotFoundError, NotADirectoryError:
-            if self._names is not None or path.startswith(name_services.DIRECTORIES) or _is_name_service(request):
+            is_missing = self._names is not None and not _leaves_mfs(call.tid, request.name)
+            if is_missing or path.startswith(name_services.DIRECTORIES) or _is_name_service(request):
                 return None
         except OSError:
             request.inode = 0  # only the process itself can tell, at home
@@ -142,6 +144,18 @@ class GuestConnects(PendingSyscalls):
         relay.connect(ours, self._sockets, self._guest.post_output)
         assert relay.source is not None
         relay.source.resume()
+
+
+def _leaves_mfs(tid: int, path: bytes) -> bool:
+    """Whether a path leads to a mount of the jail, such as /proc, which can lack names that home has."""
+    try:
+        with contextlib.ExitStack() as held:
+            held.callback(os.close, root := os.open(f"/proc/{tid}/root", os.O_PATH | os.O_CLOEXEC))
+            whole = os.path.join(os.readlink(b"/proc/%d/cwd" % tid), path)
+            os.close(open_on_mount(root, whole, os.O_PATH | os.O_CLOEXEC))
+    except OSError as error:
+        return error.errno == errno.EXDEV
+    return False
 
 
 def _is_name_service(request: ConnectRequest) -> bool:

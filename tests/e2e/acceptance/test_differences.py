@@ -74,7 +74,6 @@ UNREAD = "fcntl.ioctl(9, termios.FIONREAD, bytes(4))[0]"
 SEMAPHORE = "libc.sem_open(path[4:].encode(), os.O_CREAT, 0o600, 0)"
 CASES = {
     "processors": ["(cpus := os.sched_getaffinity(0))", "os.sched_getaffinity(0) == cpus"],
-    "other-process": ["0", "libc.statfs(b'/proc/SERVER', ctypes.create_string_buffer(120)) == 0"],
     "timer-pause": [
         "signal.setitimer(0, 1000), (end := time.monotonic() + 1000)",
         "time.monotonic() + signal.getitimer(0)[0] < end + 0.001",

@@ -28,6 +28,7 @@ int main(void) {
         int result = !strcmp(call, "open")     ? print_first_line(open(path, O_RDONLY))
                      : !strcmp(call, "openat") ? print_first_line(openat(AT_FDCWD, path, O_RDONLY))
                      : !strcmp(call, "list")   ? closedir(opendir(path))
+                     : !strcmp(call, "chown")  ? chown(path, -1, -1)
                      : !strcmp(call, "stat")   ? stat(path, &status)
                                                : access(path, F_OK);
         puts(result ? strerror(errno) : ".");

@@ -31,6 +31,8 @@ def built(home, *command):
         slow("", "list /proc"),
         slow("-static", "open /proc/{other}/comm"),
         ("-static -DLARGE", "stat /proc/{other}"),
+        slow("", "chown /proc/{other}/comm"),
+        slow("-static -DLARGE", "chown /proc/{other}/comm"),
         slow("-static -DLARGE", "access /proc/{other}"),
     ],
 )

@@ -40,3 +40,7 @@ def test_what_is_repeated(before, number):
     context[RAX], context[RCX], context[RIP] = EINTR, behind, behind
     ctypes.CFUNCTYPE(None)(start + AFTER_HANDLER_OFFSET)(context, (1 << 4 | 1 << 262).to_bytes(64, "little"))
     assert (context[RAX], context[RIP]) == ((EINTR, behind) if number is None else (number, behind - 2))
+
+
+def test_the_code_fits_into_its_two_pages():
+    assert CODE_AT + len(CODE) <= 8192
