@@ -31,7 +31,7 @@ from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.extensions import Extension
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_structs import GETATTR_IN, HEADER, WRITE_IN, WRITE_OUT
+from migrated.mfs.protocol.fuse_structs import GETATTR_IN, HEADER, LINK_IN, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAX_REQUEST_BYTES,
@@ -39,10 +39,11 @@ from migrated.mfs.protocol.fuse_wire import (
     REPLY_HEADER_BYTES,
     changes_something,
     error_reply,
+    extend_file,
     invalidate_pages,
     reply,
 )
-from migrated.mfs.protocol.growing_files import ACTION, TELL_SIZE, GrowingFiles
+from migrated.mfs.protocol.growing_files import ACTION, CHANGES, GrowingFiles, growth_in
 from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.protocol.prefetched_replies import PrefetchCache
@@ -128,7 +129,7 @@ class ProxyConnection:
         self._callers: dict[int, int] = {}
         """The calling thread of each of those that home may refuse with NEEDS_HOME."""
         self._checking: dict[int, bytes] = {}
-        """The header of each that is in TELL_SIZE."""
+        """The header of each GETATTR."""
         self._growing = GrowingFiles() if parts.jobs is None else GrowingFiles(parts.jobs.has_ended)
         self._send_wants_read = self._recv_wants_write = False
         self._received_at = 0.0
@@ -215,7 +216,7 @@ class ProxyConnection:
             return True
         if opcode == Opcode.GETATTR and GETATTR_IN.unpack(request, HEADER_BYTES).flags & GETATTR_FH:  # as for a read
             self._growing.forget_ended(node_id, _CALLER.unpack_from(request)[0])
-        if opcode == Opcode.WRITE and self._holds_write(unique, node_id, request, now):
+        if opcode in CHANGES and self._holds_change(opcode, unique, node_id, request, now):
             return True
         if opcode in _ENDS_COPY and self._copies is not None:
             self._copies.forget(node_id)
@@ -299,7 +300,7 @@ class ProxyConnection:
 
     def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview, thread: int) -> None:
         """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
-        if opcode in TELL_SIZE:
+        if opcode == Opcode.GETATTR:
             self._checking[unique] = bytes(request[:HEADER_BYTES])
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
@@ -311,21 +312,26 @@ class ProxyConnection:
         else:  # it is outside the jail, and may be the shim's loop itself
             self._write(error_reply(unique, errno.EREMOTE))
 
-    def _holds_write(self, unique: int, node_id: int, request: memoryview, now: float) -> bool:
+    def _holds_change(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bool:
+        node_id = LINK_IN.unpack(request, HEADER_BYTES).value if opcode == Opcode.LINK else node_id
         (thread,) = _CALLER.unpack_from(request)
-        if self._held is None or not thread or self._growing.allows_write(node_id, thread, now):
+        if self._held is None or not thread or self._growing.allows_change(node_id, thread, now):
             return False
         self._held.hold(unique, thread, ACTION)
         return True
 
     def _holds_size(self, header: bytes, message: memoryview) -> bool:
-        asked = HEADER.unpack(header)
-        node_id = number_in(message) if asked.opcode == Opcode.LOOKUP else asked.nodeid
-        is_allowed = self._growing.allows_reply(asked.opcode, node_id, asked.pid, message, self._received_at)
-        if is_allowed or self._held is None or not asked.pid:
+        """Give the kernel the size of a file that has grown, or hold the request: see growing_files.py."""
+        if self._held is None or (growth := growth_in(message)) is None or not (asked := HEADER.unpack(header)).pid:
             return False
-        self._held.hold(asked.unique, asked.pid, ACTION)
-        return True
+        node_id, before = asked.nodeid, []
+        if self._growing.is_new(node_id, growth):
+            if not self._growing.takes(node_id, growth, asked.pid, self._received_at):
+                self._held.hold(asked.unique, asked.pid, ACTION)
+                return True
+            before = [invalidate_pages(node_id), extend_file(node_id, growth.size_bytes, growth.last_byte)]
+        self._gate.precede_reply(asked.unique, before)
+        return False
 
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
         self._mode.acknowledged(node_id, write)
@@ -527,7 +533,7 @@ class ProxyConnection:
         header = self._checking.pop(unique, None)
         if self._mode.takes_reply(unique, message, self._received_at):
             return
-        if header is not None and opcode == Opcode.GETATTR and holds_fifo_open(self._parts, header, message):
+        if header is not None and holds_fifo_open(self._parts, header, message):
             return
         if header is not None and self._holds_size(header, message):
             return

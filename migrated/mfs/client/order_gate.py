@@ -12,7 +12,8 @@ A reply from home passes these steps, in this order:
 1. In a compiler jail, a reply with attributes queues in the compilers' dropper while that is busy, and skips the rest.
 2. It is written in the first of these ways that applied when it arrived:
    a. by the notifier, if it is the first reply after an INVAL_INODE of pages;
-   b. by the dropper, if that is busy, and the reply changes a name or has attributes that a drop has crossed;
+   b. by the dropper, if that is busy, and the reply changes a name, or has attributes that a drop has crossed
+      or that are of a growing file;
    c. at once.
 
 The notifier and the droppers are threads, since the kernel expires a name only under the lock of its directory, and
@@ -28,7 +29,7 @@ drops a page only under the lock of that page. Each writes its messages in order
 
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -106,6 +107,12 @@ class PlainGate:
         """Step 2 for a reply from home. `write` gives it to the kernel at once."""
         self._writer(write)(reply)
 
+    def precede_reply(self, unique: int, messages: Iterable[bytes]) -> None:
+        """Have these messages about pages, and all earlier ones, written before the reply that is passed next."""
+        for message in messages:
+            self.notify(memoryview(message))
+        self._next_follows_drop = True
+
     def abandon(self) -> list[int]:
         """Forget all that is held. Returns the requests, which the caller must fail."""
         return []
@@ -177,6 +184,11 @@ class OrderGate(PlainGate):
         if opcode == Opcode.LOOKUP and (found := number_in(reply)) in self._names:
             self._names.distrust(found)
         write(reply)
+
+    def precede_reply(self, unique: int, messages: Iterable[bytes]) -> None:
+        for message in messages:
+            self._dropper.tell(memoryview(message))
+        self._crossed.add(unique)
 
     def __bool__(self) -> bool:
         return bool(self._held or self.passed)

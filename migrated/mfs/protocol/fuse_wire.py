@@ -141,9 +141,9 @@ def store_pages(node_id: int, contents: bytes) -> bytes:
     return notification(Notify.STORE, struct.pack("=QQI4x", node_id, 0, len(contents)) + contents)
 
 
-def extend_file(node_id: int, size_bytes: int) -> bytes:
-    """Build the notification that raises the kernel's size of a file. It spoils the last byte in the page cache."""
-    return notification(Notify.STORE, struct.pack("=QQI4x", node_id, size_bytes - 1, 1) + b"\0")
+def extend_file(node_id: int, size_bytes: int, last_byte: bytes = b"\0") -> bytes:
+    """Build the notification that raises the kernel's size of a file. It puts `last_byte` into the page cache."""
+    return notification(Notify.STORE, struct.pack("=QQI4x", node_id, size_bytes - 1, 1) + last_byte)
 
 
 def invalidate_pages(node_id: int) -> bytes:

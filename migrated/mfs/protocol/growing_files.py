@@ -1,46 +1,64 @@
-"""Finds the reads that could miss what others have appended to a file, so that their job comes home first.  Pure.
+"""Lets a read find what others have appended to a file, although the host's kernel may ignore the new size.  Pure.
 
-A read asks for the size, and then uses the size that the kernel has.  The kernel ignores the reply if another thread's
-write or older reply takes effect in between (fuse_change_attributes in fs/fuse/inode.c), and tells nobody.
+A read asks for the size, and then uses the size that the kernel has.  The kernel ignores the reply if anything else
+has touched the inode in between (fuse_change_attributes in fs/fuse/inode.c), such as an invalidation, a removal or a
+listing.  But it always takes a greater size from a notification that stores a byte there.
 
-So the file server counts how often others have made a file grow, and puts that count into the unused field of its reply
-to a read's GETATTR.  A new count is unsafe if another thread has lately written the file or been told a smaller size.
+So the file server counts how often others have made a file grow.  It puts that count and the file's last byte into the
+unused field of its reply to a read's GETATTR.  For a new count, the proxy first drops the pages and stores that byte.
+
+Another thread's write could be undone by that byte, and the kernel takes even an outdated size from the reply to its
+SETATTR or LINK.  So a job is recalled if such a change comes close to the read of a new size.
 """
 
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import ATTR_HEAD, ENTRY_HEAD
+from migrated.mfs.protocol.fuse_structs import ATTR_HEAD
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES
 from omprotocol.bounded_dict import BoundedDict
 
-ACTION: Final = b"use a file that grows at home, in several threads or processes at once"
+ACTION: Final = b"change and read a file that grows at home, in several threads or processes at once"
+CHANGES: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE, Opcode.SETATTR, Opcode.LINK})
 _PERIOD_S: Final = 1.0
 """A thread that has got its reply is taken to run again within this time."""
 _FILES_MAX: Final = 4096
-_WRITTEN: Final = -1
-_GROWTHS: Final = struct.Struct(f"={ATTR_HEAD.size - 4}xI")
-_SIZE: Final = {
-    Opcode.LOOKUP: struct.Struct(f"={ENTRY_HEAD.size}x8xQ"),
-    Opcode.GETATTR: struct.Struct(f"={ATTR_HEAD.size}x8xQ"),
-    Opcode.STATX: struct.Struct("=72xQ"),
-}
-TELL_SIZE: Final = frozenset(_SIZE)
+_FIELD_AT: Final = ATTR_HEAD.size - 4
+_GROWTH: Final = struct.Struct(f"={REPLY_HEADER_BYTES + _FIELD_AT}xc3s8xQ")  # last byte, count, size
+_SIZE: Final = struct.Struct(f"={ATTR_HEAD.size}x8xQ")
 
 
-def with_growths(attr_out: bytes, growths: int) -> bytes:
-    """In the server: add the count to the body of a reply to GETATTR."""
-    return attr_out[: _GROWTHS.size - 4] + (growths % (1 << 32)).to_bytes(4, "little") + attr_out[_GROWTHS.size :]
+class Growth(NamedTuple):
+    """What a reply says of a file that others have made grow.  `number` differs from that of the growth before."""
+
+    last_byte: bytes
+    number: bytes
+    size_bytes: int
+
+
+def with_growth(attr_out: bytes, growths: int, read_byte: Callable[[int], bytes]) -> bytes:
+    """In the server: add the count and the last byte to the body of a reply to GETATTR."""
+    (size_bytes,) = _SIZE.unpack_from(attr_out)
+    if not (last_byte := read_byte(size_bytes - 1) if size_bytes else b""):  # it has been cut back
+        return attr_out
+    number = (growths % ((1 << 24) - 1) + 1).to_bytes(3, "little")
+    return attr_out[:_FIELD_AT] + last_byte + number + attr_out[ATTR_HEAD.size :]
+
+
+def growth_in(reply: memoryview) -> Growth | None:
+    """In the proxy: what `with_growth` has added to this reply to GETATTR, if anything."""
+    growth = Growth(*_GROWTH.unpack_from(reply)) if len(reply) >= _GROWTH.size else None
+    return growth if growth is not None and any(growth.number) else None
 
 
 @dataclass(slots=True)
 class _Uses:
-    """Of one file in one period.  `sizes`: the least that each thread was told.  `readers` have met a new count."""
+    """The threads that have used one file in one period.  `readers` have met a new growth."""
 
-    sizes: dict[int, int] = field(default_factory=dict)
+    writers: set[int] = field(default_factory=set)
     readers: set[int] = field(default_factory=set)
 
 
@@ -49,40 +67,35 @@ class GrowingFiles:
 
     def __init__(self, has_ended: Callable[[int], bool] = lambda thread: False) -> None:
         self._has_ended = has_ended
-        self._growths: BoundedDict[int, int] = BoundedDict(_FILES_MAX)
+        self._numbers: BoundedDict[int, bytes] = BoundedDict(_FILES_MAX)
         self._current: dict[int, _Uses] = {}
         self._previous: dict[int, _Uses] = {}
         self._until_s = 0.0
 
     def forget_ended(self, node_id: int, thread: int) -> None:
-        """Call this when a GETATTR of `thread` arrives.  The replies to threads that have ended cannot cross it."""
+        """Call this when a GETATTR of `thread` arrives.  The changes of threads that have ended cannot cross it."""
         for uses in filter(None, (self._current.get(node_id), self._previous.get(node_id))):
-            for other in [other for other in uses.sizes if other != thread and self._has_ended(other)]:
-                del uses.sizes[other]
-                uses.readers.discard(other)
+            uses.writers -= {other for other in uses.writers if other != thread and self._has_ended(other)}
 
-    def allows_write(self, node_id: int, thread: int, now: float) -> bool:
-        """Whether a WRITE may be answered."""
+    def allows_change(self, node_id: int, thread: int, now: float) -> bool:
+        """Whether a request in CHANGES may go on."""
         uses = self._uses(node_id, now)
         if any(reader != thread and not self._has_ended(reader) for one in uses for reader in one.readers):
             return False
-        uses[0].sizes[thread] = _WRITTEN
+        uses[0].writers.add(thread)
         return True
 
-    def allows_reply(self, opcode: int, node_id: int, thread: int, reply: memoryview, now: float) -> bool:
-        """Whether the kernel may get this reply to a request in TELL_SIZE.  `node_id`: the file that it describes."""
-        if len(body := reply[REPLY_HEADER_BYTES:]) < _SIZE[opcode].size:  # an error
-            return True
-        (size,), uses = _SIZE[opcode].unpack_from(body), self._uses(node_id, now)
-        growths = _GROWTHS.unpack_from(body)[0] if opcode == Opcode.GETATTR else 0
-        is_new = growths not in (0, self._growths.get(node_id))
-        if is_new or (growths and any(one.readers for one in uses)):
-            if any(other != thread and told < size for one in uses for other, told in one.sizes.items()):
-                return False
-            if is_new:
-                self._growths[node_id] = growths
-                uses[0].readers.add(thread)
-        uses[0].sizes[thread] = min(size, uses[0].sizes.get(thread, size))
+    def is_new(self, node_id: int, growth: Growth) -> bool:
+        """Whether the kernel has yet to be given this size."""
+        return growth.number != self._numbers.get(node_id)
+
+    def takes(self, node_id: int, growth: Growth, thread: int, now: float) -> bool:
+        """Whether the kernel may be given a new size for a read of `thread`.  If so, that is recorded."""
+        uses = self._uses(node_id, now)
+        if any(one.writers - {thread} for one in uses):
+            return False
+        self._numbers[node_id] = growth.number
+        uses[0].readers.add(thread)
         return True
 
     def _uses(self, node_id: int, now: float) -> list[_Uses]:

@@ -5,6 +5,7 @@ import fcntl
 import os
 import stat
 import struct
+from functools import partial
 from typing import Final
 
 from migrated.core.devices import split_atime
@@ -24,7 +25,7 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
 )
 from migrated.mfs.protocol.fuse_wire import STATX_BTIME, name_at, statx_out
-from migrated.mfs.protocol.growing_files import with_growths
+from migrated.mfs.protocol.growing_files import with_growth
 from migrated.mfs.server.caching.lookup_prefetch import PREFETCH_BUDGET
 from migrated.mfs.server.caching.refresh import note_resize
 from migrated.mfs.server.open_file import ServedFile
@@ -52,7 +53,7 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
             session.watch.check_name(node)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
     if file is not None and file.node.growths and _is_read_from_cache(file):
-        answer = with_growths(answer, file.node.growths)
+        answer = with_growth(answer, file.node.growths, partial(os.pread, file.fd, 1))
     if node is not None:
         session.track(node)
         if node.kind == stat.S_IFDIR:

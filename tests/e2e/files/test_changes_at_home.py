@@ -27,13 +27,14 @@ for line in sys.stdin:
 """
 AWAY = ["placed", "moved"]
 IS_AWAY = "'Seccomp:\\t0' not in open('/proc/self/status').read()"
+RENAMES, LINKS = "os.rename('file', 'old'), os.rename('old', 'file')", "os.link('file', 'link'), os.unlink('link')"
 APPENDS = """
 import os, subprocess, sys, time
 fd = os.open("file", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
 with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
     job.stdout.readline()
     for _ in range(2000):
-        os.write(fd, b"x"), job.stdin.write(b"!"), time.sleep(0.0001)
+        os.write(fd, b"x"), job.stdin.write(b"!"), time.sleep(0.0001), eval(os.environ["ALSO"])
     print(job.communicate()[0].decode(), end="")
 """
 FOLLOWS = f"""
@@ -52,8 +53,8 @@ while announced := os.read(0, 4096):
         fd = os.close(fd) or os.open("file", 0)
 print(old_ends, short_reads, {IS_AWAY})
 """
-FOLLOWS_TWICE = """
-import os, sys, threading
+FOLLOWS_TWICE = f"""
+import os, sys, threading, time
 fd, size, wrong, use = os.open("file", os.O_RDWR), 0, [], compile(sys.argv[1], "use", "eval")
 def other():
     while True:
@@ -64,7 +65,7 @@ while announced := os.read(0, 4096):
     size += len(announced)
     if os.pread(fd, 1, size - 1) != b"x":
         wrong.append(size)
-print(wrong)
+print(wrong, {IS_AWAY})
 """
 
 
@@ -189,11 +190,12 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
         assert ask(job, "os.write(fd, b'line'), oct(os.fstat(fd).st_mode)") == "(4, '0o100600')"
 
 
-def follow(home: Node, how: str, *program: str) -> str:
+def follow(home: Node, how: str, *program: str, also: str = "0") -> str:
+    """`also`: what the writer at home does after each record."""
     launcher = (
         ["mosrun", "-l", "-2"] if how == "placed" else ["mosrun", "-l", "sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
     )
-    command = ["nomig", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", *program]
+    command = ["env", f"ALSO={also}", "nomig", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", *program]
     return home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout
 
 
@@ -203,18 +205,28 @@ def test_a_job_finds_each_announced_record_of_a_file_that_keeps_growing(home: No
 
 
 @pytest.mark.parametrize(
-    ("how", "use"),
+    ("how", "also"),
+    [("moved", "os.fchmod(fd, 0o644)"), ("placed", RENAMES), slow("moved", LINKS), slow("placed", "os.utime(fd)")],
+)
+def test_so_does_a_job_whose_file_is_changed_in_other_ways_too(home: Node, how: str, also: str) -> None:
+    assert follow(home, how, FOLLOWS_TWICE, "time.sleep(99)", also=also) == "[] True\n"
+
+
+@pytest.mark.parametrize(
+    ("how", "use", "stays_away"),
     [
-        ("moved", "os.pread(fd, 1, size)"),
-        slow("placed", "os.stat('file')"),
-        ("placed", "os.pwrite(fd, b'x', 0)"),
-        slow("placed", "os.pread(fd, 1, size)"),
-        slow("moved", "os.stat('file')"),
-        slow("moved", "os.pwrite(fd, b'x', 0)"),
+        ("moved", "os.listdir(), open('new', 'w').close(), os.unlink('new')", True),
+        ("placed", "os.pwrite(fd, b'x', 0)", False),
+        slow("moved", "os.pwrite(fd, b'x', 0)", False),
+        slow("moved", "os.fchmod(fd, 0o644)", False),
+        slow("placed", RENAMES, True),
+        slow("moved", "os.pread(fd, 9999, 0).strip(b'x') and wrong.append(0)", True),
+        *(slow(how, LINKS, False) for how in AWAY),
+        *(slow(how, use, True) for how in AWAY for use in ("os.pread(fd, 1, size)", "os.stat('file')")),
     ],
 )
-def test_so_does_a_job_in_which_another_thread_uses_that_file(home: Node, how: str, use: str) -> None:
-    assert follow(home, how, FOLLOWS_TWICE, use) == "[]\n"
+def test_so_does_a_job_in_which_another_thread_uses_that_file(home: Node, how: str, use: str, stays_away: bool) -> None:
+    assert follow(home, how, FOLLOWS_TWICE, use) == f"[] {stays_away}\n"
 
 
 @pytest.mark.parametrize(
