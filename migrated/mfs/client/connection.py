@@ -29,9 +29,9 @@ from migrated.mfs.client.uid_swap import write_reply
 from migrated.mfs.protocol.dir_leases import DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.extensions import Extension
-from migrated.mfs.protocol.fuse_constants import GETATTR_FH, UNANSWERED, Notify, Opcode
+from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_PROGRAMS, HOLDS_STAND_INS, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_structs import GETATTR_IN, HEADER, LINK_IN, WRITE_IN, WRITE_OUT
+from migrated.mfs.protocol.fuse_structs import HEADER, LINK_IN, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAX_REQUEST_BYTES,
@@ -43,7 +43,7 @@ from migrated.mfs.protocol.fuse_wire import (
     invalidate_pages,
     reply,
 )
-from migrated.mfs.protocol.growing_files import ACTION, CHANGES, GrowingFiles, growth_in
+from migrated.mfs.protocol.growing_files import ACTION, CHANGES, TELL_SIZE, GrowingFiles, growth_in
 from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.protocol.prefetched_replies import PrefetchCache
@@ -129,7 +129,7 @@ class ProxyConnection:
         self._callers: dict[int, int] = {}
         """The calling thread of each of those that home may refuse with NEEDS_HOME."""
         self._checking: dict[int, bytes] = {}
-        """The header of each GETATTR."""
+        """The header of each that is in TELL_SIZE."""
         self._growing = GrowingFiles() if parts.jobs is None else GrowingFiles(parts.jobs.has_ended)
         self._send_wants_read = self._recv_wants_write = False
         self._received_at = 0.0
@@ -214,7 +214,7 @@ class ProxyConnection:
         if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
             self._hold(self._held, unique, node_id, HEADER.unpack(request).pid)
             return True
-        if opcode == Opcode.GETATTR and GETATTR_IN.unpack(request, HEADER_BYTES).flags & GETATTR_FH:  # as for a read
+        if opcode in TELL_SIZE:
             self._growing.forget_ended(node_id, _CALLER.unpack_from(request)[0])
         if opcode in CHANGES and self._holds_change(opcode, unique, node_id, request, now):
             return True
@@ -300,7 +300,7 @@ class ProxyConnection:
 
     def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview, thread: int) -> None:
         """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
-        if opcode == Opcode.GETATTR:
+        if opcode in TELL_SIZE:
             self._checking[unique] = bytes(request[:HEADER_BYTES])
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
@@ -322,7 +322,8 @@ class ProxyConnection:
 
     def _holds_size(self, header: bytes, message: memoryview) -> bool:
         """Give the kernel the size of a file that has grown, or hold the request: see growing_files.py."""
-        if self._held is None or (growth := growth_in(message)) is None or not (asked := HEADER.unpack(header)).pid:
+        asked = HEADER.unpack(header)
+        if self._held is None or not asked.pid or (growth := growth_in(asked.opcode, message)) is None:
             return False
         node_id, before = asked.nodeid, []
         if self._growing.is_new(node_id, growth):
@@ -533,7 +534,7 @@ class ProxyConnection:
         header = self._checking.pop(unique, None)
         if self._mode.takes_reply(unique, message, self._received_at):
             return
-        if header is not None and holds_fifo_open(self._parts, header, message):
+        if header is not None and opcode == Opcode.GETATTR and holds_fifo_open(self._parts, header, message):
             return
         if header is not None and self._holds_size(header, message):
             return

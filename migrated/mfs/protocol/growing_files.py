@@ -1,11 +1,11 @@
 """Lets a read find what others have appended to a file, although the host's kernel may ignore the new size.  Pure.
 
-A read asks for the size, and then uses the size that the kernel has.  The kernel ignores the reply if anything else
-has touched the inode in between (fuse_change_attributes in fs/fuse/inode.c), such as an invalidation, a removal or a
-listing.  But it always takes a greater size from a notification that stores a byte there.
+A read asks for the size, as fstat(2) does before an mmap(2), and then uses the size that the kernel has.  The kernel
+ignores the reply if anything else has touched the inode in between (fuse_change_attributes in fs/fuse/inode.c), such
+as an invalidation, a removal or a listing.  But it always takes a greater size from a notification that stores a byte.
 
-So the file server counts how often others have made a file grow.  It puts that count and the file's last byte into the
-unused field of its reply to a read's GETATTR.  For a new count, the proxy first drops the pages and stores that byte.
+So the file server counts how often others have made an open file grow.  It puts that count and the file's last byte
+into an unused field of its replies.  For a new count, the proxy first drops the pages and stores that byte.
 
 Another thread's write could be undone by that byte, and the kernel takes even an outdated size from the reply to its
 SETATTR or LINK.  So a job is recalled if such a change comes close to the read of a new size.
@@ -27,7 +27,11 @@ _PERIOD_S: Final = 1.0
 """A thread that has got its reply is taken to run again within this time."""
 _FILES_MAX: Final = 4096
 _FIELD_AT: Final = ATTR_HEAD.size - 4
-_GROWTH: Final = struct.Struct(f"={REPLY_HEADER_BYTES + _FIELD_AT}xc3s8xQ")  # last byte, count, size
+_GROWTH: Final[dict[int, struct.Struct]] = {
+    Opcode.GETATTR: struct.Struct(f"={REPLY_HEADER_BYTES + _FIELD_AT}xc3s8xQ"),
+    Opcode.STATX: struct.Struct(f"={REPLY_HEADER_BYTES + _FIELD_AT}xc3s56xQ"),
+}
+TELL_SIZE: Final = frozenset(_GROWTH)
 _SIZE: Final = struct.Struct(f"={ATTR_HEAD.size}x8xQ")
 
 
@@ -48,9 +52,9 @@ def with_growth(attr_out: bytes, growths: int, read_byte: Callable[[int], bytes]
     return attr_out[:_FIELD_AT] + last_byte + number + attr_out[ATTR_HEAD.size :]
 
 
-def growth_in(reply: memoryview) -> Growth | None:
-    """In the proxy: what `with_growth` has added to this reply to GETATTR, if anything."""
-    growth = Growth(*_GROWTH.unpack_from(reply)) if len(reply) >= _GROWTH.size else None
+def growth_in(opcode: int, reply: memoryview) -> Growth | None:
+    """In the proxy: what `with_growth` has added to this reply to a request in TELL_SIZE, if anything."""
+    growth = Growth(*_GROWTH[opcode].unpack_from(reply)) if len(reply) >= _GROWTH[opcode].size else None
     return growth if growth is not None and any(growth.number) else None
 
 
@@ -73,7 +77,7 @@ class GrowingFiles:
         self._until_s = 0.0
 
     def forget_ended(self, node_id: int, thread: int) -> None:
-        """Call this when a GETATTR of `thread` arrives.  The changes of threads that have ended cannot cross it."""
+        """Call this when `thread` asks for the size.  The changes of threads that have ended cannot cross that."""
         for uses in filter(None, (self._current.get(node_id), self._previous.get(node_id))):
             uses.writers -= {other for other in uses.writers if other != thread and self._has_ended(other)}
 

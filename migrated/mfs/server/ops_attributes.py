@@ -26,6 +26,7 @@ from migrated.mfs.protocol.fuse_structs import (
 )
 from migrated.mfs.protocol.fuse_wire import STATX_BTIME, name_at, statx_out
 from migrated.mfs.protocol.growing_files import with_growth
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.lookup_prefetch import PREFETCH_BUDGET
 from migrated.mfs.server.caching.refresh import note_resize
 from migrated.mfs.server.open_file import ServedFile
@@ -52,8 +53,8 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if node is not None and node.kind == stat.S_IFREG and not node.handles:  # fstat(2) would not be retried
             session.watch.check_name(node)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
-    if file is not None and file.node.growths and _is_read_from_cache(file):
-        answer = with_growth(answer, file.node.growths, partial(os.pread, file.fd, 1))
+    if node is not None and node.growths and node.handles and (reader := _cached_reader(session, node, file)):
+        answer = with_growth(answer, node.growths, partial(os.pread, reader.fd, 1))
     if node is not None:
         session.track(node)
         if node.kind == stat.S_IFDIR:
@@ -65,8 +66,11 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     return answer
 
 
-def _is_read_from_cache(file: ServedFile) -> bool:
-    return not file.is_direct and fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY
+def _cached_reader(session: ServerSession, node: Inode, asking: ServedFile | None) -> ServedFile | None:
+    """`asking`, or without that any open file of the node, if the host reads it through its cache."""
+    files = [asking] if asking else (one for one in session.files.values() if one.node is node)
+    cached = (one for one in files if not one.is_direct)
+    return next((one for one in cached if fcntl.fcntl(one.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY), None)
 
 
 def statx(session: ServerSession, header: Header, body: memoryview) -> bytes:

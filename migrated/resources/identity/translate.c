@@ -343,12 +343,13 @@ static long after_lookup(const struct registers *asked, long result) {
     return has_asked ? translated_call(asked) : result;
 }
 
-/* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files. */
+/* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files.
+ * Its fstat(2) also gives the kernel the present size, for which a mapping never asks. */
 static long mount_flags(long fd, long flags) {
     const volatile struct row *row = table.rows;
     struct stat status;
     struct statfs system = {0};
-    if (row->device != RESTRICTED || promptly(FSTAT, fd, (long)&status, 0) || status.device != table.served) return 0;
+    if (promptly(FSTAT, fd, (long)&status, 0) || row->device != RESTRICTED || status.device != table.served) return 0;
     translate(&status.device, &status.inode, &status.atime, status.mode);
     word bit = 1UL << (status.device & 63), type = status.mode & TYPE;
     if (!(row->home_device & bit) || (type != REGULAR && type != DIRECTORY)) flags &= ~ST_RDONLY;
@@ -462,8 +463,8 @@ __attribute__((used)) static long call_as_at_home(const struct registers *asked)
     long number = asked->rax;
     if (number == LSEEK) return seek_as_at_home(asked);
     if (number == WRITE || number == WRITEV) before_use(WRITE, asked->rdi, 0); /* through syscall(2) */
-    int maps_code = number == MMAP && asked->rdx & PROT_EXEC && !(asked->r10 & MAP_ANONYMOUS);
-    if (maps_code && table.count && mount_flags(asked->r8, ST_NOEXEC)) return -EPERM;
+    int maps_file = number == MMAP && !(asked->r10 & MAP_ANONYMOUS) && table.count;
+    if (maps_file && mount_flags(asked->r8, asked->rdx & PROT_EXEC ? ST_NOEXEC : 0)) return -EPERM;
     long result = translated_call(asked);
     if (!result && (number == ACCESS || number == FACCESSAT || number == FACCESSAT2)) return access_as_at_home(asked);
     return after_lookup(asked, result);

@@ -34,7 +34,8 @@ fd = os.open("file", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
 with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
     job.stdout.readline()
     for _ in range(2000):
-        os.write(fd, b"x"), job.stdin.write(b"!"), time.sleep(0.0001), eval(os.environ["ALSO"])
+        os.write(fd, b"x" * int(os.environ["BYTES"])), job.stdin.write(b"!"), time.sleep(0.0001)
+        eval(os.environ["ALSO"])
     print(job.communicate()[0].decode(), end="")
 """
 FOLLOWS = f"""
@@ -52,6 +53,21 @@ while announced := os.read(0, 4096):
     if size > 1000:  # now with an open for each record
         fd = os.close(fd) or os.open("file", 0)
 print(old_ends, short_reads, {IS_AWAY})
+"""
+MAPS = f"""
+import ctypes, os, sys
+(libc := ctypes.CDLL(None)).mmap.restype = ctypes.c_long
+fd, (reader, writer), size, wrong = os.open("file", 0), os.pipe(), 0, []
+room = ctypes.create_string_buffer(256)
+print("ready", flush=True)
+while announced := os.read(0, 4096):
+    size += 4096 * len(announced)
+    eval(sys.argv[1])
+    last = ctypes.c_long(libc.mmap(0, 4096, 1, 2, fd, ctypes.c_long(size - 4096)))
+    if libc.write(writer, last, 1) != 1 or os.read(reader, 1) != b"x":  # a fault gives EFAULT there, and no SIGBUS
+        wrong.append(size)
+    libc.munmap(last, 4096)
+print(wrong, {IS_AWAY})
 """
 FOLLOWS_TWICE = f"""
 import os, sys, threading, time
@@ -190,12 +206,24 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
         assert ask(job, "os.write(fd, b'line'), oct(os.fstat(fd).st_mode)") == "(4, '0o100600')"
 
 
-def follow(home: Node, how: str, *program: str, also: str = "0") -> str:
+def follow(home: Node, how: str, *program: str, also: str = "0", record_bytes: int = 1) -> str:
     """`also`: what the writer at home does after each record."""
     launcher = (
         ["mosrun", "-l", "-2"] if how == "placed" else ["mosrun", "-l", "sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
     )
-    command = ["env", f"ALSO={also}", "nomig", PYTHON, "-c", APPENDS, *launcher, PYTHON, "-c", *program]
+    command = [
+        "env",
+        f"ALSO={also}",
+        f"BYTES={record_bytes}",
+        "nomig",
+        PYTHON,
+        "-c",
+        APPENDS,
+        *launcher,
+        PYTHON,
+        "-c",
+        *program,
+    ]
     return home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout
 
 
@@ -213,6 +241,14 @@ def test_so_does_a_job_whose_file_is_changed_in_other_ways_too(home: Node, how: 
 
 
 @pytest.mark.parametrize(
+    ("how", "before"),
+    [("moved", "0"), slow("placed", "os.fstat(fd)"), slow("moved", "libc.statx(fd, b'', 4096, 0xFFF, room)")],
+)
+def test_so_does_a_job_that_maps_each_record(home: Node, how: str, before: str) -> None:
+    assert follow(home, how, MAPS, before, also="os.fchmod(fd, 0o644)", record_bytes=4096) == "[] True\n"
+
+
+@pytest.mark.parametrize(
     ("how", "use", "stays_away"),
     [
         ("moved", "os.listdir(), open('new', 'w').close(), os.unlink('new')", True),
@@ -226,7 +262,8 @@ def test_so_does_a_job_whose_file_is_changed_in_other_ways_too(home: Node, how: 
     ],
 )
 def test_so_does_a_job_in_which_another_thread_uses_that_file(home: Node, how: str, use: str, stays_away: bool) -> None:
-    assert follow(home, how, FOLLOWS_TWICE, use) == f"[] {stays_away}\n"
+    """After a recall the balancer may move it again."""
+    assert follow(home, how, FOLLOWS_TWICE, use).startswith("[] True" if stays_away else "[] ")
 
 
 @pytest.mark.parametrize(
