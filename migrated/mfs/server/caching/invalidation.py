@@ -20,6 +20,7 @@ from migrated.linux.disks.file_systems import is_changed_elsewhere
 from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
 from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
+from migrated.mfs.protocol.empty_xattrs import lacks
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages, split_messages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
@@ -28,7 +29,7 @@ from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.file_watches import FileWatches
 from migrated.mfs.server.caching.mount_changes import MountChanges
-from migrated.mfs.server.caching.refresh import refresh
+from migrated.mfs.server.caching.refresh import has_shrunk, refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 from migrated.mfs.server.standing.mapped_files import SearchingOrder
@@ -69,6 +70,7 @@ class Invalidator:
         self._prefetched_until = 0.0
         self._rotated_at = time.monotonic()
         self._uncached: set[int] = set()  # the files whose size and times the kernel must ask for before their use
+        self.shrunk: set[int] = set()  # the files that have shrunk, and of which the kernel has no attributes or ACL
         self._changed: set[Inode] = set()
         self._open: dict[Slot, Inode] = {}  # their names may have left the kernel's cache
         self._displaced: set[int] = set()  # the nodes of which a process at home has removed or replaced a name
@@ -139,6 +141,7 @@ class Invalidator:
     def record(self, node: Inode) -> None:
         """Record that `node` has just been sent to the kernel, and watch its directory."""
         self._uncached.discard(node.id)
+        self.shrunk.discard(node.id)
         parent = node.parent
         if parent is None:
             return
@@ -175,6 +178,7 @@ class Invalidator:
         `told` maps each (directory id, name) to its node id.
         """
         self._uncached.difference_update(told.values())
+        self.shrunk.difference_update(told.values())
         self._sent.update(told)
         self._known.update(told.values())
 
@@ -189,6 +193,7 @@ class Invalidator:
 
     def record_prefetched(self, node: Inode, held_s: float) -> None:
         """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
+        self.shrunk.discard(node.id)
         if node.parent is not None:
             self._prefetched[node.parent.id, node.name] = node.id
             self._prefetched_until = time.monotonic() + held_s + self._cache_s
@@ -291,9 +296,8 @@ class Invalidator:
                         self._displaced.add(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._uncached):
                 stale.add(node_id)
-        self._invalidations += b"".join(map(invalidate_attributes, stale))
         for node_id in stale:
-            self.dropped(node_id)
+            self._invalidate(node_id)
         if lost:
             self.removed.lost(lost)
         if self._standing is not None:
@@ -301,6 +305,16 @@ class Invalidator:
             self._tell_renamed(self._standing)
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
+
+    def _invalidate(self, node_id: int) -> None:
+        """Invalidate a node's attributes, unless that could only hide a smaller size (see refresh)."""
+        if node_id in self.shrunk:
+            self._invalidations += lacks(node_id, 0, 0.0)  # only for the proxy
+        else:
+            self._invalidations += invalidate_attributes(node_id)
+            if (node := self._attr_leases.nodes.known(node_id)) is not None and has_shrunk(node):
+                self.shrunk.add(node_id)
+        self.dropped(node_id)
 
     def _expire_mount_point(self, name: bytes) -> bool:
         """Expire this name in every directory. Returns whether a directory lease has been amended."""
@@ -358,6 +372,7 @@ class Invalidator:
     def _forget(self, node_id: int) -> None:
         """The kernel has forgotten the node, which needs no watch any more."""
         self._known.discard(node_id)
+        self.shrunk.discard(node_id)
         self._lacking.discard(node_id)
         self._displaced.discard(node_id)
         self._files.forget(node_id)

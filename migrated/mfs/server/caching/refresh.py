@@ -11,6 +11,10 @@ counts too: an invalidation may have crossed the GETATTR before that open, and t
 While others append to a file, each reply would be followed by an invalidation. So the kernel may not cache the reply
 that has a new size, nor the next one, in case an earlier invalidation has crossed the first. Until it gets attributes
 that it may cache, it needs no invalidation, and it drops the pages by itself when it takes the new size.
+
+Nothing but such a reply, or a short READ, lowers the kernel's size, and a read beyond the true end finds zeros. So a
+file that has shrunk gets one invalidation, and no more for changes of its name or attributes until it has a reply that
+may be cached.
 """
 
 import contextlib
@@ -54,6 +58,13 @@ def note_size(node: Inode, size_bytes: int) -> None:
         node.unsure_replies, node.has_grown = _UNSURE_REPLIES, size_bytes > node.size_bytes
         node.growths += node.has_grown
     node.size_bytes = size_bytes
+
+
+def has_shrunk(node: Inode) -> bool:
+    """Whether the kernel's size of a file may be too large."""
+    if node.unsure_replies and not node.has_grown:
+        return True
+    return (status := _status(node)) is not None and status.st_size < node.size_bytes
 
 
 def note_resize(node: Inode, size_bytes: int) -> None:

@@ -135,8 +135,9 @@ def take_announced_input(_: Path, line: bytes) -> None:
 
 
 def read_back_in_threads(_: Path, line: bytes) -> None:
-    """The other workers make the file grow meanwhile."""
+    """The other workers make the file grow meanwhile, and change its times."""
     _add_row(line)
+    os.utime(ROWS)
     with ThreadPoolExecutor(2) as threads:
         for rows in threads.map(Path.read_bytes, [Path(ROWS)] * 4):
             if line not in rows or b"\0" in rows:
