@@ -36,6 +36,7 @@ from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     MAX_REQUEST_BYTES,
     NO_ANSWER,
+    ONLY_IN_PROXY,
     REPLY_HEADER_BYTES,
     changes_something,
     error_reply,
@@ -509,9 +510,8 @@ class ProxyConnection:
             if self._copies is not None:
                 self._copies.forget(node_id)
             self._gate.drop_pages(message, self._pending, before_next_reply=True)
-            return
-        with contextlib.suppress(OSError):  # the kernel has forgotten the inode
-            os.write(self._fuse_fd, message)
+        elif offset != ONLY_IN_PROXY:
+            self._store(message)
 
     def _forget_attributes(self, node_id: int) -> None:
         self._xattrs.forget(node_id)

@@ -72,6 +72,8 @@ MAKES_OR_REMOVES_NAMES: Final = {
 }
 """For each request that changes a directory: the offset of the names in its body, and their number."""
 _NO_ENTRY: Final = bytes(ENTRY_BYTES)
+ONLY_IN_PROXY: Final = -2
+"""The offset of an INVAL_INODE that the kernel does not get."""
 _INODE: Final = struct.Struct("=Qqq")
 _NAME: Final = struct.Struct("=QII")
 _EXPIRE_ONLY: Final = 1
@@ -149,6 +151,11 @@ def extend_file(node_id: int, size_bytes: int, last_byte: bytes = b"\0") -> byte
 def invalidate_pages(node_id: int) -> bytes:
     """Build the notification that drops a file's cached pages and attributes. The next reply waits for it."""
     return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))
+
+
+def invalidate_in_proxy(node_id: int) -> bytes:
+    """Like `invalidate_attributes`, for only what the proxy has cached."""
+    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, ONLY_IN_PROXY, 0))
 
 
 def invalidate_attributes(node_id: int) -> bytes:

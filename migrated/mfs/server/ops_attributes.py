@@ -52,19 +52,19 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         session.watch.before_attributes(header.nodeid)
         if node is not None and node.kind == stat.S_IFREG and not node.handles:  # fstat(2) would not be retried
             session.watch.check_name(node)
+    had_none = session.watch is not None and header.nodeid in session.watch.awaiting
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
     if node is not None and node.growths and node.handles and (reader := _cached_reader(session, node, file)):
         answer = with_growth(answer, node.growths, partial(os.pread, reader.fd, 1))
     if node is not None:
-        had_none = session.watch is not None and node.id in session.watch.shrunk
         session.track(node, with_lacking=not had_none)
         if node.kind == stat.S_IFDIR:
             session.directory_prefetch_budget = PREFETCH_BUDGET
-        elif node.unsure_replies and session.watch is not None and not session.has_no_opens:  # see caching/refresh
+        if node.unsure_replies and session.watch is not None and not session.has_no_opens:  # see caching/refresh
             node.is_followed |= file is not None
             session.watch.dropped(node.id)
             if had_none:
-                session.watch.shrunk.add(node.id)
+                session.watch.awaiting.add(node.id)
             return bytes(_VALIDITY_BYTES) + answer[_VALIDITY_BYTES:]
     return answer
 
@@ -145,7 +145,7 @@ def statfs(session: ServerSession, header: Header, body: memoryview) -> bytes:
 def _report_missing_xattrs(session: ServerSession, node_id: int) -> None:
     """Report which xattrs this file and the files listed with it lack, so that the proxy can answer next time."""
     if session.watch is not None:  # the kernel may cache an ACL from now on
-        session.watch.shrunk.discard(node_id)
+        session.watch.awaiting.discard(node_id)
     if node_id in session.listed and (node := session.nodes.known(node_id)) is not None:
         session.listed.remove(node_id)
         session.expect_xattr_requests(node.parent)

@@ -107,8 +107,7 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int, *, is_borr
     if file.is_restored and (common := session.common.get(node.key)) and common.is_opened_with(flags):
         _share(file, common, flags)
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
-    if not flags & os.O_CREAT:  # each of the job's writes would raise a second event
-        session.watch_file(node, status)
+    session.watch_file(node, status)
     data_files = _note_reader(session, fd, node, status, flags)
     if standing is not None:
         keeps_pages = standing.keeps_pages(node, status, now)

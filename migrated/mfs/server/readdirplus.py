@@ -43,9 +43,8 @@ def look_up_all(
         node, status = found
         # See Session.entry.
         is_uncached = is_guarded or node.kind == stat.S_IFSOCK or node.key in session.uncached_names
-        if has_other_names := node.kind == stat.S_IFREG and (status.st_nlink > 1 or status.st_dev != directory.key[0]):
-            session.watch_file(node, status)
-        if (has_other_names or node.kind == stat.S_IFDIR) and session.lacks_watch(node):
+        session.watch_file(node, status)
+        if session.lacks_watch(node):
             times = 0, 0, 0, 0
         elif lease(node, status, slot if may_promise and not is_uncached else None, now):
             times = _LEASED

@@ -30,7 +30,7 @@ from migrated.mfs.server.caching.dir_lease_grant import BODY_LEASE_S, DirLeaseGr
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
-from migrated.mfs.server.caching.refresh import note_size
+from migrated.mfs.server.caching.refresh import note_rights, note_size
 from migrated.mfs.server.caching.write_credits import Credits
 from migrated.mfs.server.directory_notices import DirectoryNotices
 from migrated.mfs.server.home_mounts import HomeMounts
@@ -283,8 +283,11 @@ class ServerSession:
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
         if self.promised and (promised := self.promised.get((device, ino))):
             size, mtime_ns = max(size, promised[0]), max(mtime_ns, promised[1])
-        if stat.S_ISREG(mode) and (node := self.nodes.with_key((device, ino))) is not None:
-            note_size(node, size)
+        if (node := self.nodes.with_key((device, ino))) is not None:
+            note_size(node, size if stat.S_ISREG(mode) else 0)
+            note_rights(node, (mode, uid, gid))
+            if self.watch is not None:
+                self.watch.awaiting.discard(node.id)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
         rdev, atime_s = st.st_rdev, int(atime_s)
         if self.tags_devices:
@@ -318,7 +321,7 @@ class ServerSession:
         return self.attr_leases.are_enabled and not is_map and not self.guards_names(directory)
 
     def watch_file(self, node: Inode, status: os.stat_result) -> None:
-        """Have a regular file's changes reported, whichever of its names they are made through."""
+        """Have a file's changes reported, whichever of its names they are made through."""
         if self.watch is not None:
             self.watch.watch_file(node, status)
 
@@ -332,8 +335,7 @@ class ServerSession:
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
         kernel to cache the name, so that it looks the name up again at the next use.
         """
-        if slot is not None or st.st_nlink != 1:
-            self.watch_file(node, st)
+        self.watch_file(node, st)
         is_passing |= slot is None and node.parent is not None and self.guards_names(node.parent)
         if self.lacks_watch(node):
             entry, attr, slot = (0, 0), (0, 0), None

@@ -194,6 +194,20 @@ def test_a_change_through_another_link_is_seen_at_once(home: Node, how: str) -> 
             assert ask(reader, "os.path.getsize('in/file'), len(open('in/file').read())") == str((number, number))
 
 
+@pytest.mark.parametrize(
+    ("how", "first_use"),
+    [("moved", "os.listdir()"), ("placed", "os.remove('file'), open('file', 'w').close()")],
+    ids=["listed", "created"],
+)
+def test_so_is_the_new_link_of_a_file_that_the_job_has_not_looked_up(home: Node, how: str, first_use: str) -> None:
+    top, other = new_directory(home, "/tmp"), new_directory(home, "/tmp")
+    with python(home, top) as writer, python(home, top, how) as reader:
+        ask(writer, "open('file', 'w').close()")
+        assert ask(reader, f"({first_use}, os.stat('file').st_nlink)[-1]") == "1"
+        ask(writer, f"os.link('file', '{other}/link'), open('{other}/link', 'ab', 0).write(b'x')")
+        assert ask(reader, "os.stat('file').st_nlink, os.path.getsize('file')") == "(2, 1)"
+
+
 def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> None:
     top = new_directory(home, "/tmp")
     with python(home, top, "unlocked") as job, contextlib.ExitStack() as stack:

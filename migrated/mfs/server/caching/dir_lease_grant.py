@@ -75,6 +75,12 @@ class GrantSession(Protocol):
     def guards_names(self, directory: Inode) -> bool:
         """Whether each use of a name in the directory must reach the server."""
 
+    def lacks_watch(self, node: Inode) -> bool:
+        """Whether the kernel must not cache the node."""
+
+    def watch_file(self, node: Inode, status: os.stat_result) -> None:
+        """Have a file's changes reported."""
+
     def may_lease(self, directory: Inode) -> bool:
         """Whether names in the directory may get attribute leases."""
 
@@ -201,7 +207,7 @@ class DirLeaseGranter:
         return isinstance(leases, StandingLeases) and leases.record_listing(directory, names, now)
 
     def _entries(self, directory: Inode, names: list[bytes]) -> dict[bytes, bytes]:
-        """LOOKUP replies for the files that are not changing, and whose changes the directory's watch will report."""
+        """LOOKUP replies for the files that are not changing, and have only one name."""
         session, held_s, now = self._session, self.table.held_s, time.monotonic()
         options, leases, may_promise = session.options, session.attr_leases, session.may_lease(directory)
         # The kernel's timeout starts when the proxy hands it the reply: within `held_s`, and within that timeout.
@@ -220,8 +226,10 @@ class DirLeaseGranter:
             except OSError:  # a real lookup will report the error
                 continue
             if node is not None:
-                is_leased = leases.record(node, status, slot if may_promise else None, now)
-                times = leased if is_leased else cached
+                session.watch_file(node, status)
+                times = 0, 0, 0, 0
+                if not session.lacks_watch(node):
+                    times = leased if leases.record(node, status, slot if may_promise else None, now) else cached
                 entries[name] = pack_entry(node.id, 0, *times, *session.attributes(status))
                 ids[slot] = node.id
                 if status.st_uid != user:  # see Session.entry

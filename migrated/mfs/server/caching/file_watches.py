@@ -14,7 +14,7 @@ from migrated.linux.fs_syscalls import ATTRIB, MODIFY
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import version_of
 
-MAX_FILES: Final = 1 << 16
+MAX_FILES: Final = 1 << 20
 _MASK_CREATE, _DONT_FOLLOW = 0x1000_0000, 0x0200_0000
 
 
@@ -38,9 +38,8 @@ class FileWatches:
         except OSError:  # the user may not read it, or has no watches left
             return False
         self._nodes[number], self._watches[node.id] = node, number
-        with contextlib.suppress(OSError):  # it is gone
-            if node.is_like(present := os.stat(path, follow_symlinks=follows)):
-                return version_of(present) == version_of(status)
+        if (present := present_status(node)) is not None:
+            return version_of(present) == version_of(status)
         self.forget(node.id)
         return False
 
@@ -54,6 +53,14 @@ class FileWatches:
             del self._nodes[number]
             with contextlib.suppress(OSError):  # the file is gone, and its watch with it
                 fs_syscalls.inotify_rm_watch(self._fd, number)
+
+
+def present_status(node: Inode) -> os.stat_result | None:
+    """The attributes of a node; None if it is gone, or if something would have to be opened for that."""
+    if (place := _place_of(node)) is not None:
+        with contextlib.suppress(OSError):
+            return status if node.is_like(status := os.stat(place[0], follow_symlinks=place[1])) else None
+    return None
 
 
 def _place_of(node: Inode) -> tuple[str, bool] | None:

@@ -20,16 +20,15 @@ from migrated.linux.disks.file_systems import is_changed_elsewhere
 from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
 from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
-from migrated.mfs.protocol.empty_xattrs import lacks
-from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages, split_messages
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_in_proxy, invalidate_pages, split_messages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
 from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
 from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
-from migrated.mfs.server.caching.file_watches import FileWatches
+from migrated.mfs.server.caching.file_watches import FileWatches, present_status
 from migrated.mfs.server.caching.mount_changes import MountChanges
-from migrated.mfs.server.caching.refresh import has_shrunk, refresh
+from migrated.mfs.server.caching.refresh import needs_reply, refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 from migrated.mfs.server.standing.mapped_files import SearchingOrder
@@ -70,7 +69,7 @@ class Invalidator:
         self._prefetched_until = 0.0
         self._rotated_at = time.monotonic()
         self._uncached: set[int] = set()  # the files whose size and times the kernel must ask for before their use
-        self.shrunk: set[int] = set()  # the files that have shrunk, and of which the kernel has no attributes or ACL
+        self.awaiting: set[int] = set()  # the nodes that need a reply, and of which the kernel has no attributes or ACL
         self._changed: set[Inode] = set()
         self._open: dict[Slot, Inode] = {}  # their names may have left the kernel's cache
         self._displaced: set[int] = set()  # the nodes of which a process at home has removed or replaced a name
@@ -141,7 +140,7 @@ class Invalidator:
     def record(self, node: Inode) -> None:
         """Record that `node` has just been sent to the kernel, and watch its directory."""
         self._uncached.discard(node.id)
-        self.shrunk.discard(node.id)
+        self.awaiting.discard(node.id)
         parent = node.parent
         if parent is None:
             return
@@ -157,9 +156,9 @@ class Invalidator:
         return bool(self._watched.get(directory.id)) and directory.id not in self._lacking
 
     def watch_file(self, node: Inode, status: os.stat_result) -> None:
-        """Watch a regular file before `status` is sent. If that fails, its directory's watch does for a sole name."""
-        if node.kind == stat.S_IFREG and not node.is_inherited:
-            if self._files.covers(node, status) or status.st_nlink == 1:
+        """Watch a regular file or a symbolic link before `status` is sent. It can get a further name at any time."""
+        if node.kind in (stat.S_IFREG, stat.S_IFLNK) and not node.is_inherited:
+            if self._files.covers(node, status):
                 self._lacking.discard(node.id)
             else:
                 self._lacking.add(node.id)
@@ -178,7 +177,6 @@ class Invalidator:
         `told` maps each (directory id, name) to its node id.
         """
         self._uncached.difference_update(told.values())
-        self.shrunk.difference_update(told.values())
         self._sent.update(told)
         self._known.update(told.values())
 
@@ -193,7 +191,6 @@ class Invalidator:
 
     def record_prefetched(self, node: Inode, held_s: float) -> None:
         """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
-        self.shrunk.discard(node.id)
         if node.parent is not None:
             self._prefetched[node.parent.id, node.name] = node.id
             self._prefetched_until = time.monotonic() + held_s + self._cache_s
@@ -307,13 +304,14 @@ class Invalidator:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 
     def _invalidate(self, node_id: int) -> None:
-        """Invalidate a node's attributes, unless that could only hide a smaller size (see refresh)."""
-        if node_id in self.shrunk:
-            self._invalidations += lacks(node_id, 0, 0.0)  # only for the proxy
+        """Invalidate a node's attributes. In a kernel that has none, that could only hide a reply (see refresh)."""
+        if node_id in self.awaiting:
+            self._invalidations += invalidate_in_proxy(node_id)
         else:
             self._invalidations += invalidate_attributes(node_id)
-            if (node := self._attr_leases.nodes.known(node_id)) is not None and has_shrunk(node):
-                self.shrunk.add(node_id)
+            node = self._attr_leases.nodes.known(node_id)
+            if node is not None and (status := present_status(node)) is not None and needs_reply(node, status):
+                self.awaiting.add(node_id)
         self.dropped(node_id)
 
     def _expire_mount_point(self, name: bytes) -> bool:
@@ -372,7 +370,7 @@ class Invalidator:
     def _forget(self, node_id: int) -> None:
         """The kernel has forgotten the node, which needs no watch any more."""
         self._known.discard(node_id)
-        self.shrunk.discard(node_id)
+        self.awaiting.discard(node_id)
         self._lacking.discard(node_id)
         self._displaced.discard(node_id)
         self._files.forget(node_id)

@@ -12,9 +12,9 @@ While others append to a file, each reply would be followed by an invalidation. 
 that has a new size, nor the next one, in case an earlier invalidation has crossed the first. Until it gets attributes
 that it may cache, it needs no invalidation, and it drops the pages by itself when it takes the new size.
 
-Nothing but such a reply, or a short READ, lowers the kernel's size, and a read beyond the true end finds zeros. So a
-file that has shrunk gets one invalidation, and no more for changes of its name or attributes until it has a reply that
-may be cached.
+Nothing but such a reply changes the mode and owners by which the kernel checks permissions. Only a short READ also
+lowers its size, and a read beyond the true end finds zeros. So after such a change a file gets one invalidation, and no
+more until the kernel has attributes that it may cache.
 """
 
 import contextlib
@@ -51,7 +51,7 @@ def refresh(node: Inode, drop_pages: Callable[[int], bytes], *, will_ask: bool =
 
 
 def note_size(node: Inode, size_bytes: int) -> None:
-    """A reply has this size of a regular file."""
+    """A reply has this size of a regular file, or 0 for any other."""
     if node.size_bytes in (-1, size_bytes):
         node.unsure_replies = max(0, node.unsure_replies - 1)
     else:
@@ -60,11 +60,17 @@ def note_size(node: Inode, size_bytes: int) -> None:
     node.size_bytes = size_bytes
 
 
-def has_shrunk(node: Inode) -> bool:
-    """Whether the kernel's size of a file may be too large."""
-    if node.unsure_replies and not node.has_grown:
-        return True
-    return (status := _status(node)) is not None and status.st_size < node.size_bytes
+def note_rights(node: Inode, rights: tuple[int, ...]) -> None:
+    """A reply has this mode, uid and gid. Call this after `note_size`."""
+    if node.rights not in ((), rights):
+        node.unsure_replies, node.has_grown = _UNSURE_REPLIES, False
+    node.rights = rights
+
+
+def needs_reply(node: Inode, status: os.stat_result) -> bool:
+    """Whether the kernel may lack a change of a file, which is now as in `status`, that only a reply can give it."""
+    has_other_rights = node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
+    return has_other_rights or status.st_size < node.size_bytes or bool(node.unsure_replies and not node.has_grown)
 
 
 def note_resize(node: Inode, size_bytes: int) -> None:
