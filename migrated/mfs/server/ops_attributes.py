@@ -48,13 +48,14 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = GETATTR_IN.unpack(body)
     file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
     node = session.nodes.known(header.nodeid)
+    was_uncached = session.watch is not None and session.watch.is_uncached(header.nodeid)
     if session.watch is not None:
         session.watch.before_attributes(header.nodeid)
         if node is not None and node.kind == stat.S_IFREG and not node.handles:  # fstat(2) would not be retried
             session.watch.check_name(node)
     had_none = session.watch is not None and header.nodeid in session.watch.awaiting
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
-    if node is not None and node.growths and node.handles and (reader := _cached_reader(session, node, file)):
+    if node is not None and _tells_growth(node, file) and (reader := _cached_reader(session, node, file)):
         answer = with_growth(answer, node.growths, partial(os.pread, reader.fd, 1))
     if node is not None:
         session.track(node, with_lacking=not had_none)
@@ -62,11 +63,17 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
             session.directory_prefetch_budget = PREFETCH_BUDGET
         if node.unsure_replies and session.watch is not None and not session.has_no_opens:  # see caching/refresh
             node.is_followed |= file is not None
-            session.watch.dropped(node.id)
+            if was_uncached:  # otherwise another thread's reply, which may be cached, could prevail
+                session.watch.dropped(node.id)
             if had_none:
                 session.watch.awaiting.add(node.id)
             return bytes(_VALIDITY_BYTES) + answer[_VALIDITY_BYTES:]
     return answer
+
+
+def _tells_growth(node: Inode, asking: ServedFile | None) -> bool:
+    """The kernel then ignores the reply itself, which must not be needed for a smaller size or for new rights."""
+    return bool(node.growths and node.handles) and not node.has_shrunk and not (node.has_new_rights and asking is None)
 
 
 def _cached_reader(session: ServerSession, node: Inode, asking: ServedFile | None) -> ServedFile | None:

@@ -230,6 +230,10 @@ class Invalidator:
             nodes.contested.append(slot)
             raise OSError(errno.ESTALE, "the file has moved")
 
+    def is_uncached(self, node_id: int) -> bool:
+        """Whether the kernel must ask for the size and times of this file."""
+        return node_id in self._uncached
+
     def before_attributes(self, node_id: int) -> None:
         """Call this before reading the attributes of a file for a reply, which tells of all writes so far.
 

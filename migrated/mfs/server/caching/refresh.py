@@ -56,21 +56,23 @@ def note_size(node: Inode, size_bytes: int) -> None:
         node.unsure_replies = max(0, node.unsure_replies - 1)
     else:
         node.unsure_replies, node.has_grown = _UNSURE_REPLIES, size_bytes > node.size_bytes
-        node.growths += node.has_grown
+        node.growths, node.has_shrunk = node.growths + node.has_grown, not node.has_grown
     node.size_bytes = size_bytes
 
 
 def note_rights(node: Inode, rights: tuple[int, ...]) -> None:
     """A reply has this mode, uid and gid. Call this after `note_size`."""
+    node.has_new_rights &= bool(node.unsure_replies)
     if node.rights not in ((), rights):
-        node.unsure_replies, node.has_grown = _UNSURE_REPLIES, False
+        node.unsure_replies, node.has_new_rights = _UNSURE_REPLIES, True
     node.rights = rights
 
 
 def needs_reply(node: Inode, status: os.stat_result) -> bool:
     """Whether the kernel may lack a change of a file, which is now as in `status`, that only a reply can give it."""
     has_other_rights = node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
-    return has_other_rights or status.st_size < node.size_bytes or bool(node.unsure_replies and not node.has_grown)
+    is_unsure = node.has_new_rights or (node.has_shrunk and node.unsure_replies > 0)
+    return is_unsure or has_other_rights or status.st_size < node.size_bytes
 
 
 def note_resize(node: Inode, size_bytes: int) -> None:
