@@ -21,10 +21,10 @@ class Inode:
     """
 
     __slots__ = (
-        "emptied_at", "fd", "growths", "handles", "has_grown", "has_new_rights", "has_open_lease", "has_shrunk", "id",
+        "emptied_at", "fd", "growths", "handles", "has_grown", "has_open_lease", "has_shrunk", "id",
         "is_followed", "is_inherited", "is_read_cached", "is_uncached", "key", "kind", "listed", "may_use_pages",
-        "name", "origin", "pages", "parent", "refs", "rights", "sent", "size_bytes", "told", "unsure_replies", "used",
-        "used_fd",
+        "name", "origin", "pages", "parent", "refs", "rights", "sent", "size_bytes", "told", "unsure_replies",
+        "unsure_rights", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -47,7 +47,7 @@ class Inode:
         self.emptied_at: tuple[int, ...] = ()  # see mfs/server/caching/refresh.py
         self.size_bytes, self.unsure_replies, self.has_grown = -1, 0, False  # likewise
         self.rights: tuple[int, ...] = ()  # likewise
-        self.has_new_rights = False  # likewise
+        self.unsure_rights = 0  # likewise
         self.growths, self.has_shrunk = 0, False  # see growing_files.py; the second is of its last change of size
         self.is_followed = False  # whether a read or seek has met a new size
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached

@@ -73,7 +73,7 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
 
 def _tells_growth(node: Inode, asking: ServedFile | None) -> bool:
     """The kernel then ignores the reply itself, which must not be needed for a smaller size or for new rights."""
-    return bool(node.growths and node.handles) and not node.has_shrunk and not (node.has_new_rights and asking is None)
+    return bool(node.growths and node.handles) and not node.has_shrunk and not (node.unsure_rights and asking is None)
 
 
 def _cached_reader(session: ServerSession, node: Inode, asking: ServedFile | None) -> ServedFile | None:

@@ -62,16 +62,16 @@ def note_size(node: Inode, size_bytes: int) -> None:
 
 def note_rights(node: Inode, rights: tuple[int, ...]) -> None:
     """A reply has this mode, uid and gid. Call this after `note_size`."""
-    node.has_new_rights &= bool(node.unsure_replies)
+    node.unsure_rights = max(0, node.unsure_rights - 1)
     if node.rights not in ((), rights):
-        node.unsure_replies, node.has_new_rights = _UNSURE_REPLIES, True
+        node.unsure_replies = node.unsure_rights = _UNSURE_REPLIES
     node.rights = rights
 
 
 def needs_reply(node: Inode, status: os.stat_result) -> bool:
     """Whether the kernel may lack a change of a file, which is now as in `status`, that only a reply can give it."""
     has_other_rights = node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
-    is_unsure = node.has_new_rights or (node.has_shrunk and node.unsure_replies > 0)
+    is_unsure = node.unsure_rights > 0 or (node.has_shrunk and node.unsure_replies > 0)
     return is_unsure or has_other_rights or status.st_size < node.size_bytes
 
 
