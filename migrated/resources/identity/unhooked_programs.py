@@ -46,9 +46,9 @@ class LookupCheck(Check):
         for one in tree if inputs else ():
             pid = one.facts.pid
             try:
-                polled = [] if has_shared_glibc(read_layout(pid)) else _polled(pid, one.descriptors)
-            except ProcessGone, FileNotFoundError, ProcessLookupError:
-                continue  # it has ended, or has closed the descriptor
+                polled = _polled(pid, one.descriptors) if bypasses_hooks(pid, read_layout(pid)) else []
+            except ProcessGone, OSError:
+                continue  # it has ended, has started another program, or has closed the descriptor
             for entry in polled:
                 if entry.key in inputs and entry.access != os.O_WRONLY:
                     return [Why.UNHOOKED_POLL(fd=entry.fd)]

@@ -83,6 +83,31 @@ def test_a_static_pie_without_hooks_runs_only_at_home(home, build):
         assert "because it was about to start a static PIE" in why_it_came(home, shell)
 
 
+def go_with_glibc(home):
+    (source := home.path_of("/tmp/dynamic.go")).write_text(IN_GO)
+    build = ["env", "CGO_ENABLED=1", "CC=gcc", "go", "build", "-ldflags=-linkmode=external"]
+    subprocess.run([*build, "-o", source.with_suffix(""), source], check=True)
+    return "/tmp/dynamic"
+
+
+@pytest.mark.needs("libc.a")
+@pytest.mark.parametrize(
+    "build",
+    [
+        pytest.param(lambda home: built(home, "gcc", "-static"), id="static"),
+        pytest.param(go_with_glibc, marks=[pytest.mark.slow, pytest.mark.needs("go")]),
+    ],
+)
+def test_a_program_without_hooks_stays_while_it_polls_an_input(home, build):
+    watches = "(polls := select.epoll()).register(0); os.set_inheritable(polls.fileno(), True)"
+    code = f"import os, select, sys; {watches}; os.execv(sys.argv[1], sys.argv[1:])"
+    with (
+        start(home, PYTHON, "-c", code, build(home), user="om") as process,
+        pytest.raises(MosixError, match="it polls the input at descriptor 0"),
+    ):
+        migrate(home, process, 2)
+
+
 @pytest.mark.needs("libc.a")
 def test_a_small_static_pie_moves(home):
     with start(home, built(home, "gcc", "-static-pie"), user="om") as process:
