@@ -14,7 +14,7 @@ enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 1
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, SEEK_END = 2, STDERR = 2, O_APPEND = 02000 };
 enum { AT_EMPTY_PATH = 0x1000, AT_STATX_DONT_SYNC = 0x4000 };
-enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
+enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SHUTDOWN = 48, SENDMMSG = 307 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RENAME = 82, LINK = 86, SYMLINK = 88, RENAMEAT = 264, LINKAT, SYMLINKAT, UTIMENSAT = 280, RENAMEAT2 = 316, EXECVEAT = 322, FCHMODAT2 = 452 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
@@ -462,7 +462,8 @@ static long seek_as_at_home(const struct registers *asked) {
 __attribute__((used)) static long call_as_at_home(const struct registers *asked) {
     long number = asked->rax;
     if (number == LSEEK) return seek_as_at_home(asked);
-    if (number == WRITE || number == WRITEV) before_use(WRITE, asked->rdi, 0); /* through syscall(2) */
+    enum { ON_OUTPUT = 1UL << WRITE | 1UL << CLOSE | 1UL << WRITEV | 1UL << SENDFILE | 1UL << SENDTO | 1UL << SENDMSG | 1UL << SHUTDOWN };
+    if ((word)number < 64 && ON_OUTPUT >> number & 1) before_use(WRITE, asked->rdi, 0); /* through syscall(2) */
     int maps_file = number == MMAP && !(asked->r10 & MAP_ANONYMOUS) && table.count;
     if (maps_file && mount_flags(asked->r8, asked->rdx & PROT_EXEC ? ST_NOEXEC : 0)) return -EPERM;
     long result = translated_call(asked);

@@ -89,6 +89,7 @@ def alternating(lab):
         slow("TCP stdout moved"),
         "unix TCP forked",
         "stdout pipe placed",
+        "syscall syscall moved",
         slow("terminal pipe moved"),
         slow("pipe pipe forked"),
         slow("stdout TCP moved"),

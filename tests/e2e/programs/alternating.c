@@ -1,7 +1,8 @@
 /* alternating FIRST SECOND WAY: a child on node 2 writes single bytes to two outputs in turn, without waiting.
  *
- * FIRST and SECOND are "pipe", "stdout", "unix", "TCP" or "terminal". WAY is "home", "moved", "placed", or "forked", in which
- * a second process writes to the second output. The parent prints how often it has found one output ahead of the other.
+ * FIRST and SECOND are "pipe", "stdout", "unix", "TCP", "terminal", or "syscall", a unix socket that is also used through syscall(2).
+ * WAY is "home", "moved", "placed", or "forked", in which a second process writes to the second output.
+ * The parent prints how often it has found one output ahead of the other.
  */
 #define _GNU_SOURCE
 #include <assert.h>
@@ -13,6 +14,7 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -33,7 +35,7 @@ static void connect_by_tcp(int ends[2]) {
 static int make_output(const char *kind, int number) {
     int ends[2];
     if (!strcmp(kind, "TCP")) connect_by_tcp(ends);
-    else if (!strcmp(kind, "unix")) assert(!socketpair(AF_UNIX, SOCK_STREAM, 0, ends));
+    else if (!strcmp(kind, "unix") || !strcmp(kind, "syscall")) assert(!socketpair(AF_UNIX, SOCK_STREAM, 0, ends));
     else if (strcmp(kind, "terminal")) assert(!pipe(ends));
     else assert(!unlockpt(ends[0] = posix_openpt(O_RDWR | O_NOCTTY))), ends[1] = open(ptsname(ends[0]), O_RDWR | O_NOCTTY);
     assert(dup2(ends[1], number) == number && !close(ends[1]));
@@ -43,6 +45,7 @@ static int make_output(const char *kind, int number) {
 
 static void put(const char *kind, int fd, int turn) {
     if (!strcmp(kind, "stdout")) assert(putchar('x') == 'x' && !fflush(stdout));
+    else if (!strcmp(kind, "syscall") && turn % 2) assert(syscall(SYS_sendto, fd, "x", 1, 0, NULL, 0) == 1);
     else if (turn % 3 == 0) assert(write(fd, "x", 1) == 1);
     else if (turn % 3 == 1 || !strcmp(kind, "pipe") || !strcmp(kind, "terminal")) assert(writev(fd, &(struct iovec){"x", 1}, 1) == 1);
     else assert(send(fd, "x", 1, 0) == 1);
