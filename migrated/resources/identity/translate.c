@@ -154,7 +154,8 @@ static int sends_promptly(long socket, long flags) {
 }
 
 static int catches(long signo) {
-    word action[4] = {0};
+    word action[4];
+    action[0] = 0;
     call(&(struct registers){RT_SIGACTION, signo, 0, (long)action, sizeof(word), 0, 0, 0}, 0);
     return action[0] > 1;
 }
@@ -343,19 +344,32 @@ static long after_lookup(const struct registers *asked, long result) {
     return has_asked ? translated_call(asked) : result;
 }
 
+/* Reads what the host's kernel knows of a descriptor's file, without a request to home. Returns its device, or 0. */
+static word peek(long fd, union whole_statx *found) {
+    char no_path = 0;
+    struct registers asked = {STATX, fd, (long)&no_path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, 0, (long)found, 0, 0};
+    long result;
+    while ((result = call(&asked, HOOK_MARK)) == -EINTR) continue;
+    return result ? 0 : make_device(found->status.major, found->status.minor);
+}
+
 /* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files.
- * Its fstat(2) also gives the kernel the present size, for which a mapping never asks. */
+ * Its fstat(2) also gives the kernel the present size, for which a mapping never asks. The kernel may ignore that reply
+ * after a change of mode (see mfs/server/caching/refresh.py), and the call is then repeated. */
 static long mount_flags(long fd, long flags) {
     const volatile struct row *row = table.rows;
     struct stat status;
-    struct statfs system = {0};
-    if (promptly(FSTAT, fd, (long)&status, 0) || row->device != RESTRICTED || status.device != table.served) return 0;
+    struct statfs system;
+    union whole_statx known;
+    do {
+        if (promptly(FSTAT, fd, (long)&status, 0) || status.device != table.served) return 0;
+    } while (peek(fd, &known) && known.status.sizes[0] < status.bytes);
+    if (row->device != RESTRICTED) return 0;
     translate(&status.device, &status.inode, &status.atime, status.mode);
     word bit = 1UL << (status.device & 63), type = status.mode & TYPE;
     if (!(row->home_device & bit) || (type != REGULAR && type != DIRECTORY)) flags &= ~ST_RDONLY;
     if (!(row->home_inode & bit) || type != REGULAR) flags &= ~ST_NOEXEC;
-    if (flags) promptly(FSTATFS, fd, (long)&system, 0);
-    return flags & system.flags;
+    return flags && !promptly(FSTATFS, fd, (long)&system, 0) ? flags & system.flags : 0;
 }
 
 /* The result at home of an access(2) that has succeeded here. */
@@ -370,15 +384,6 @@ static long access_as_at_home(const struct registers *asked) {
     flags = mount_flags(fd, flags);
     promptly(CLOSE, fd, 0, 0);
     return flags & ST_NOEXEC ? -EACCES : flags ? -EROFS : 0;
-}
-
-/* Reads what the host's kernel knows of a descriptor's file, without a request to home. Returns its device, or 0. */
-static word peek(long fd, union whole_statx *found) {
-    char no_path = 0;
-    struct registers asked = {STATX, fd, (long)&no_path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, 0, (long)found, 0, 0};
-    long result;
-    while ((result = call(&asked, HOOK_MARK)) == -EINTR) continue;
-    return result ? 0 : make_device(found->status.major, found->status.minor);
 }
 
 /* Waits for the guest shim, unless it has marked the file: see relay/output_switches.py. */

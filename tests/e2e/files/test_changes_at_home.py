@@ -259,7 +259,8 @@ def test_so_does_a_job_whose_file_is_changed_in_other_ways_too(home: Node, how: 
     [("moved", "0"), slow("placed", "os.fstat(fd)"), slow("moved", "libc.statx(fd, b'', 4096, 0xFFF, room)")],
 )
 def test_so_does_a_job_that_maps_each_record(home: Node, how: str, before: str) -> None:
-    assert follow(home, how, MAPS, before, also="os.fchmod(fd, 0o644)", record_bytes=4096) == "[] True\n"
+    new_modes = "os.fchmod(fd, 0o644 if _ // 5 % 2 else 0o640)"
+    assert follow(home, how, MAPS, before, also=new_modes, record_bytes=4096) == "[] True\n"
 
 
 @pytest.mark.parametrize(
