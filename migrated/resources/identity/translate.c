@@ -155,7 +155,7 @@ static int sends_promptly(long socket, long flags) {
 
 static int catches(long signo) {
     word action[4];
-    action[0] = 0;
+    action[0] = 0; /* clearing all of it would take more code, for which there is no room */
     call(&(struct registers){RT_SIGACTION, signo, 0, (long)action, sizeof(word), 0, 0, 0}, 0);
     return action[0] > 1;
 }

@@ -1,7 +1,7 @@
 """The machine code of translate.c.  packaging/machine_code.py writes the values."""
 
 COMPILER_VERSION = "12.2.0"
-SOURCE_SHA256 = "9661043aa65a60d5d5542ea1a0666bca23532a1224d7ff36db3dccd3c19674af"
+SOURCE_SHA256 = "ef1a492ab4f2e90c0ca46b3d87407520b647846dcfff8d6ad09eb60e7ab568cf"
 # Offsets of the entry points from the start of the pages.
 AFTER_HANDLER_OFFSET = 0x1C55
 MAKE_CALL_OFFSET = 0x1EC7
