@@ -118,15 +118,11 @@ class ExecEvents:
                 events += map(ExecEvent._make, _EVENT.iter_unpack(os.read(group, _READ_BYTES)))
         return [event for event in events if event.fd >= 0]  # the others report an overflow
 
-    def answer(self, event: ExecEvent) -> None:
-        """Let a delayed exec go on.  The caller closes `event.fd`."""
-        if event.mask & _OPEN_EXEC_PERM:
+    def allow(self, event: ExecEvent) -> None:
+        """Let a delayed exec go on, and close the event's descriptor."""
+        if event.is_delayed:
             with contextlib.suppress(FileNotFoundError):  # the process has been killed
                 os.write(self._delaying, _RESPONSE.pack(event.fd, _ALLOW))
-
-    def allow(self, event: ExecEvent) -> None:
-        """`answer` the event and close its descriptor."""
-        self.answer(event)
         os.close(event.fd)
 
 

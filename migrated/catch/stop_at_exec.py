@@ -1,19 +1,17 @@
 """Lets a delayed execve(2) finish, and stops the process before its first instruction.
 
-The seize must follow the answer, because it needs a lock that the exec may hold while it is delayed.  That is a race,
-which a caller with real-time priority nearly always wins.  A process that wins it just runs at home.
+The seize comes before the answer to the exec's event, so that the process cannot run.  But it needs a lock, which the
+exec holds while it is delayed before Linux 6.8.  So another thread must answer if the seize blocks.  The seize then
+races with the rest of the exec, and nearly always wins by real-time priority.  A process that wins runs at home.
 
-The seize then blocks until the exec has released that lock, which takes long if the process has a low priority.  So
-each process needs a thread of its own.  When that thread ends, the kernel lets the program run, or tells the parent
-of its death.
+An exec with a low priority can take long, so each process needs a thread of its own.  When that thread ends, the
+kernel lets the program run, or tells the parent of its death.
 """
 
 import contextlib
-import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-from migrated.catch.exec_events import ExecEvent, ExecEvents
 from migrated.catch.tracing import PtraceStop, SeizedProcess
 from migrated.catch.waiting import make_wait
 from migrated.core.errors import ProcessGone
@@ -21,18 +19,17 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 
 
 @contextlib.contextmanager
-def stopped_at_exec(events: ExecEvents, event: ExecEvent) -> Iterator[SeizedProcess]:
-    """Answer `event`, and keep its process stopped for the block.  Blocks.  Raises StaysHome, also for an OSError.
+def stopped_at_exec(pid: int, allow: Callable[[], None]) -> Iterator[SeizedProcess]:
+    """Keep a process stopped after its exec for the block.  Blocks.  Raises StaysHome, also for an OSError.
 
-    The process must have one thread and no seccomp filter.
+    `allow` lets the exec go on.  The process must have one thread and no seccomp filter.
     """
     try:
-        events.answer(event)
-        process = SeizedProcess(event.tid, stops_at_exec=True)
+        process = SeizedProcess(pid, stops_at_exec=True)
     except ProcessGone, OSError:
         raise StaysHome(NotPlaced.START_LATE()) from None
     finally:
-        os.close(event.fd)
+        allow()
     try:
         stop = _stop(process)
         try:

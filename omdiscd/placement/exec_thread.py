@@ -2,6 +2,7 @@
 
 import _thread
 import asyncio
+import contextlib
 import queue
 from collections.abc import Callable
 from typing import Final
@@ -10,11 +11,15 @@ from migrated.catch.describe import check_signals
 from migrated.catch.exec_events import ExecEvent, ExecEvents
 from migrated.catch.stop_at_exec import leave_waiting, stopped_at_exec
 from migrated.core.reasons.placing import StaysHome
+from migrated.core.syscall_table import numbers_of
 from migrated.linux.procfs import status_fields
+from migrated.probe.status import read_syscall
 from omdiscd.placement.candidates import NotWanted
 
 SIGNALS_S: Final = 1.0
 """A stopped process takes no signal.  So its thread looks this often whether one has come, and then lets it go."""
+_SEIZE_POLL_S: Final = 0.001
+(_PTRACE,) = numbers_of("ptrace")
 ExecOutcome = int | StaysHome | None
 """The deadline of a process that now waits for a placer; why it runs at home; or None if that is not worth a report."""
 
@@ -39,7 +44,9 @@ class ExecThread:
         self._check, self._on_stopped, self._on_done = check, on_stopped, on_done
         self._loop = asyncio.get_running_loop()
         self._verdict: queue.SimpleQueue[float | None] = queue.SimpleQueue()
+        self._answering, self._tid = _thread.allocate_lock(), 0
         _thread.start_new_thread(self._run, ())  # `Thread.start` would wait for it, at two context switches
+        self._loop.call_later(_SEIZE_POLL_S, self._allow_if_blocked)
 
     def leave_waiting(self, wait_s: float) -> None:
         """Have the process wait that long for a placer."""
@@ -49,7 +56,21 @@ class ExecThread:
         """Have the process run its program."""
         self._verdict.put(None)
 
+    def _allow(self) -> None:
+        """Let the exec go on, unless the other thread has done so."""
+        if self._answering.acquire(blocking=False):
+            self._events.allow(self._event)
+
+    def _allow_if_blocked(self) -> None:
+        """On an older kernel the seize waits for the exec: see stop_at_exec.py."""
+        with contextlib.suppress(OSError):  # the thread has just ended, or the kernel does not tell
+            if not self._answering.locked() and (not self._tid or read_syscall(self._tid).number != _PTRACE):
+                self._loop.call_later(_SEIZE_POLL_S, self._allow_if_blocked)
+                return
+        self._allow()
+
     def _run(self) -> None:
+        self._tid = _thread.get_native_id()
         outcome: ExecOutcome = None
         try:
             outcome = self._hold()
@@ -61,7 +82,7 @@ class ExecThread:
             self._loop.call_soon_threadsafe(self._on_done, outcome)
 
     def _hold(self) -> int | None:
-        with stopped_at_exec(self._events, self._event) as process:
+        with stopped_at_exec(self._event.tid, self._allow) as process:
             self._check()
             self._loop.call_soon_threadsafe(self._on_stopped)
             while True:

@@ -23,8 +23,10 @@ class MarkedProgram:
         try:
             await until_readable(self._events.fd)
             (event,) = self._events.read()
-            with _on_one_processor(event.tid), stopped_at_exec(self._events, event) as process:
-                return event.tid, leave_waiting(process, wait_s)
+            with _on_one_processor(event.tid):
+                self._events.allow(event)
+                with stopped_at_exec(event.tid, lambda: None) as process:
+                    return event.tid, leave_waiting(process, wait_s)
         finally:
             self._events.close()
 
