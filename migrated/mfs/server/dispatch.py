@@ -212,7 +212,8 @@ class ServedConnection:
         if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
         elif is_ordered:
-            self._put_before_reply(watch.before_reply(header.nodeid if opcode in _TELLING_ATTRIBUTES else 0, *own))
+            has_attributes = opcode in _TELLING_ATTRIBUTES
+            self._put_before_reply(watch.before_reply(header.nodeid, *own, has_attributes=has_attributes))
             self._has_revealed = False
         elif changes:
             watch.poll(*own)

@@ -24,6 +24,7 @@ FIXED_GAMES = [
     Game("mkdir", "home and placed", "ext4", ("invalidations",) * 2),  # a reply overtakes the expiry of a name
     Game("pipe", "home and placed", "ext4", ("crossing checks",) * 2),  # the kernel ignores a new size
     Game("pipe", "moved to two hosts", "tmpfs", ("file server",)),  # a job renames what the other has just renamed
+    Game("flag file", "home and placed", "tmpfs", ("file server",)),  # a name tells of a store to a mapping
     Game("flag file", "home and moved", "ext4", ("crossing checks + invalidations",) * 24),  # a read overtakes a drop
 ]
 

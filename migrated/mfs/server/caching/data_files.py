@@ -3,7 +3,8 @@
 No event reports a store to a mapping. The first store changes the file's ctime, and a search of /proc finds the
 mappings that exist (see `MappedForWriting`). So the host keeps the pages of a data file only while its ctime is the
 same and the last search vouches for it. That is checked at each open that home sees, and for the files that are open,
-before each message from home that a job can observe. `now` is in monotonic seconds.
+before each message from home that a job can observe, and before each reply that can tell it of another process's
+change, such as a flag file. `now` is in monotonic seconds.
 
 Libraries and installed files are exempt. Every program has some open, so every message would wait for a check.
 """
@@ -32,6 +33,8 @@ class DataFiles:
     def __init__(self, mapped: MappedForWriting, order: InvalidationOrder) -> None:
         self._mapped, self._order = mapped, order
         self._open: dict[int, Inode] = {}
+        self.news: set[int] = set()
+        """The files and directories that others may have changed since the last `check`."""
 
     def opened(self, node: Inode, fd: int, status: os.stat_result) -> bool:
         """Record an open for reading, before its reply. Returns whether it is a data file."""
@@ -57,14 +60,16 @@ class DataFiles:
             self._mapped.want_search()
         return node.keeps_pages(status, now, shows_changes=is_safe)
 
-    def check(self) -> list[Inode]:
-        """The open files that may have changed. Blocks as long as stat(2) does."""
-        self._mapped.update()
+    def check(self, but: int = 0) -> list[Inode]:
+        """The open files that may have changed, other than the node `but`. Blocks as long as stat(2) does."""
+        self.news.clear()
+        if self._open:
+            self._mapped.update()
         changed = []
         for node in list(self._open.values()):
             if node.used_fd < 0:
                 del self._open[node.id]
-            elif not node.is_uncached and self._may_have_changed(node):
+            elif node.id != but and not node.is_uncached and self._may_have_changed(node):
                 changed.append(node)
         self._order.set_reading(is_reading=bool(self._open))
         return changed

@@ -71,6 +71,7 @@ class Invalidator:
         self._uncached: set[int] = set()  # the files whose size and times the kernel must ask for before their use
         self.awaiting: set[int] = set()  # the nodes that need a reply, and of which the kernel has no attributes or ACL
         self._changed: set[Inode] = set()
+        self._written: set[int] = set()  # the files that the guest has written since the last poll
         self._open: dict[Slot, Inode] = {}  # their names may have left the kernel's cache
         self._displaced: set[int] = set()  # the nodes of which a process at home has removed or replaced a name
         self._invalidations = bytearray()
@@ -112,8 +113,8 @@ class Invalidator:
         after_check()
         if self._standing is not None:
             self.poll_leases()
-        if self.data_files is not None and order.takes_announcement():
-            self._refresh(self.data_files.check(), stale_pages, is_lock=False)
+        if order.takes_announcement():
+            self._refresh_stored()
         self._invalidations += order.answer(question)
 
     def wait_s(self, now: float) -> float | None:
@@ -207,6 +208,7 @@ class Invalidator:
         need no invalidation until its attributes are sent again.
         """
         self._uncached.add(node_id)
+        self._written.add(node_id)
         self._mark_changed(node_id)
         self.dropped(node_id)
 
@@ -282,6 +284,7 @@ class Invalidator:
             if is_own:
                 self._mark_changed(node_id)  # a process at home may have changed it too
                 continue
+            self._note_news(node_id or directory, directory)
             if mask & _RENAMED == _RENAMED:
                 self._renamed.append((directory, name))
             if mask & MODIFY:
@@ -299,6 +302,9 @@ class Invalidator:
                 stale.add(node_id)
         for node_id in stale:
             self._invalidate(node_id)
+        self._written.clear()
+        if is_amended:  # the proxy tells of that change without asking
+            self._refresh_stored()
         if lost:
             self.removed.lost(lost)
         if self._standing is not None:
@@ -339,8 +345,19 @@ class Invalidator:
             leases.distrust_pages(file.id)
         if mask & MODIFY:
             self._mark_changed(file.id)
+        if not is_own and mask & (ATTRIB | MODIFY):
+            self._note_news(file.id)
         if not is_own and (mask & ATTRIB or (mask & MODIFY and file.id not in self._uncached)):
             stale.add(file.id)
+
+    def _note_news(self, node_id: int, *directory: int) -> None:
+        if self.data_files is not None and node_id not in self._written:
+            self.data_files.news.update((node_id, *directory))
+
+    def _refresh_stored(self, but: int = 0) -> None:
+        """Drop the pages that a mapping at home may have overwritten."""
+        if self.data_files is not None:
+            self._refresh(self.data_files.check(but), stale_pages, is_lock=False)
 
     def _handle_other_event(self, number: int, stale: set[int]) -> None:
         """Handle an overflow of the queue, or the end of a directory's watch."""
@@ -378,6 +395,8 @@ class Invalidator:
         self._lacking.discard(node_id)
         self._displaced.discard(node_id)
         self._files.forget(node_id)
+        if self.data_files is not None:
+            self.data_files.news.discard(node_id)
         if self._standing is not None:
             self._standing.uncover(node_id)
         if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
@@ -402,18 +421,21 @@ class Invalidator:
         self._refresh(filter(None, {locked, *self._take_changed(), *stored_to}), invalidate_pages)
         return self.take() + invalidate_pages(MISSING)
 
-    def before_reply(self, about: int, changed: int, names: Collection[bytes]) -> bytes:
+    def before_reply(self, about: int, changed: int, names: Collection[bytes], *, has_attributes: bool) -> bytes:
         """Return the invalidations to send before any other reply, since each can tell a job of a change at home.
 
         `changed` and `names` are as for `poll`. A changed name may be a lock file, so pages are dropped as in `gained`.
-        The attributes of the node that the reply is `about` are invalidated after it, or the kernel would ignore them.
+        If the reply has the attributes of the node that it is `about`, an invalidation of those comes after it. The
+        kernel would ignore them otherwise.
         """
         self.poll(changed, names)
         if names:
             self._refresh(self._take_changed(), stale_pages)
+        if self.data_files is not None and about in self.data_files.news:
+            self._refresh_stored(but=about)  # its new time makes the kernel drop its own pages
         if not self._invalidations:
             return b""
-        later, earlier = invalidate_attributes(about), bytearray()
+        later, earlier = invalidate_attributes(about if has_attributes else 0), bytearray()
         for message in split_messages(self.take()):
             (self._invalidations if message == later else earlier).extend(message)
         return bytes(earlier)
@@ -485,6 +507,7 @@ class Invalidator:
             self._add_invalidations(invalidate_attributes(directory.id))
             return
         self._directories[number], self._watched[directory.id] = directory.id, number
+        self._note_news(directory.id)
 
     def _rotate(self) -> None:
         now = time.monotonic()
