@@ -25,6 +25,7 @@ COMPILE_LIBRARY = (
     "gcc -Os -std=gnu11 -Wall -Wextra -Werror -ffreestanding -fno-stack-protector -fno-ident -fcf-protection=none "
     "-fpic -fno-plt -shared -nostdlib -s -Wl,--build-id=none,-z,noseparate-code,-z,noexecstack,-z,norelro"
 )
+SMALLEST = "-Oz -fno-jump-tables -fno-move-loop-invariants"
 
 
 @dataclass(frozen=True)
@@ -50,6 +51,7 @@ class InjectedCode:
 
     source: Path
     room_bytes: int
+    options: str = ""
 
     @property
     def module(self) -> Path:
@@ -58,7 +60,7 @@ class InjectedCode:
     def build(self, directory: Path) -> tuple[bytes, dict[str, int]]:
         """The text section and the address of each symbol.  Raises ValueError if the code does not fit."""
         compiled, linked, text = (directory / name for name in ("code.o", "code.elf", "code.bin"))
-        _run(*COMPILE_INJECTED.split(), self.source, "-o", compiled)
+        _run(*COMPILE_INJECTED.split(), *self.options.split(), self.source, "-o", compiled)
         _run("ld", "-T", self.source.with_suffix(".ld"), compiled, "-o", linked)
         _run("objcopy", "-O", "binary", "-j", ".text", linked, text)
         if len(code := text.read_bytes()) >= self.room_bytes:
@@ -73,7 +75,7 @@ PROGRAMS: tuple[Executable | InjectedCode, ...] = (
     InjectedCode(CHECKOUT / "migrated/deputy/blob.c", room_bytes=4000),
     InjectedCode(CHECKOUT / "migrated/inplace/spinner.c", room_bytes=4096),
     InjectedCode(CHECKOUT / "migrated/resources/cputime/amend.c", room_bytes=2900),
-    InjectedCode(CHECKOUT / "migrated/resources/identity/translate.c", room_bytes=7168),
+    InjectedCode(CHECKOUT / "migrated/resources/identity/translate.c", room_bytes=7168, options=SMALLEST),
     InjectedCode(CHECKOUT / "migrated/resources/pools/semaphores/forward.c", room_bytes=3700),
 )
 

@@ -37,6 +37,7 @@ class Site(NamedTuple):
     The site behind a call of glibc's __syscall_cancel_arch has no `call`.  Its `check` is an instruction there,
     and `load_number` an instruction that puts the number into rax again.
     With `arguments`, `call` is only an instruction near the start of a function; see function_starts.py.
+    `is_public`: it is the site of syscall(2), by which a program bypasses the library's other functions.
     """
 
     address: int
@@ -45,6 +46,7 @@ class Site(NamedTuple):
     check: bytes
     load_number: bytes = b""
     arguments: tuple[int, ...] = ()
+    is_public: bool = False
 
     @property
     def end(self) -> int:
@@ -88,7 +90,7 @@ def numbered_sites(text: bytes, numbers: Collection[int]) -> Iterator[Site]:
 def syscall_function(text: bytes) -> list[Site]:
     """The site of syscall(2), if `text` has glibc's."""
     found = _SYSCALL_FUNCTION.search(text)
-    return [Site(found.start(1), ANY_NUMBER, found[1], b"")] if found else []
+    return [Site(found.start(1), ANY_NUMBER, found[1], b"", is_public=True)] if found else []
 
 
 def _numbered_site(text: bytes, at: int, number: int) -> Site | None:

@@ -46,26 +46,29 @@ HOOKED: Final = (
 )
 """The calls that a jail may intercept, except those that their callers repeat, or make before they have a handler."""
 HOOKED_AT_COMMON_SITES: Final = HOOKED - _NEED_LIBRARY_FRAME - _CHANGE_STACK | OUTPUT_POSITIONS.keys()
+_USES: Final = (  # the call that they amount to, the arguments that its hook gets, system calls, other functions
+    ("write", (0,), "write writev pwritev2 sendfile vmsplice", "__write_nocancel"),
+    ("write", (0,), "sendto sendmsg sendmmsg shutdown close", "send __close_nocancel"),
+    ("write", (1,), "tee", ""),
+    ("write", (2,), "splice", ""),
+    ("pwrite64", (0,), "pwrite64 pwritev", ""),
+    ("read", (0, 2), "read", ""),
+    ("readv", (0,), "readv", ""),
+    ("recvfrom", (0, 3), "recvfrom", "recv"),
+    ("recvfrom", (0, 2), "recvmsg", ""),
+    ("ioctl", (0, 1), "ioctl", ""),
+    ("poll", (0, 1), "poll ppoll", ""),
+    ("select", (0, 1), "select pselect6", "pselect"),
+    ("epoll_wait", (0,), "epoll_wait epoll_pwait epoll_pwait2", ""),
+)
+"""The ways by which a process acts on an output or a log, or can find an input empty: see translate.c."""
+ANNOUNCED: Final = [(Hook(numbers_of(call)[0], places), numbers_of(calls)) for call, places, calls, _ in _USES]
+"""Each hook, and the calls that need it first."""
 _FUNCTIONS: Final = {
-    function: Hook(numbers_of(call)[0], positions)
-    for call, positions, functions in (
-        ("write", (0,), "write __write_nocancel writev pwritev2 sendfile vmsplice"),
-        ("write", (0,), "send sendto sendmsg sendmmsg shutdown close __close_nocancel"),
-        ("write", (1,), "tee"),
-        ("write", (2,), "splice"),
-        ("pwrite64", (0,), "pwrite pwritev"),
-        ("read", (0, 2), "read"),
-        ("readv", (0,), "readv"),
-        ("recvfrom", (0, 3), "recv recvfrom"),
-        ("recvfrom", (0, 2), "recvmsg"),
-        ("ioctl", (0, 1), "ioctl"),
-        ("poll", (0, 1), "poll ppoll"),
-        ("select", (0, 1), "select pselect"),
-        ("epoll_wait", (0,), "epoll_wait epoll_pwait epoll_pwait2"),
-    )
-    for function in functions.split()
+    function: Hook(numbers_of(call)[0], places)
+    for call, places, calls, others in _USES
+    for function in f"{calls} {others}".split()
 }
-"""The functions by which a process acts on an output or a log, or can find an input empty: see translate.c."""
 _RESTORER: Final = bytes.fromhex("48c7c00f0000000f05")  # mov rax, RT_SIGRETURN; syscall
 """glibc's __restore_rt, to which signal handlers return.  It comes just before the function with rt_sigaction(2).
 

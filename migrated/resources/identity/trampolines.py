@@ -5,6 +5,7 @@ Backtraces and pthread_cancel(3) need the library's unwind tables there.
 """
 
 import struct
+from collections.abc import Sequence
 from typing import Final
 
 from iced_x86 import Register
@@ -13,7 +14,7 @@ from migrated.patcher.instructions import relocate
 from migrated.patcher.sites import ANY_NUMBER, Site
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
-from migrated.resources.identity.call_sites import MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN
+from migrated.resources.identity.call_sites import ANNOUNCED, MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN
 from migrated.resources.identity.translate import (
     AFTER_HANDLER_OFFSET,
     BEFORE_FUNCTION_OFFSET,
@@ -35,8 +36,12 @@ _PUSH: Final[dict[int, bytes]] = {
     Register.RSI: b"\x56",
     Register.RDX: b"\x52",
     Register.RCX: b"\x51",
+    Register.R10: b"\x41\x52",
 }
-_PUSH_CONSTANT: Final = b"\x68"
+_OF_SYSCALL: Final = (Register.RDI, Register.RSI, Register.RDX, Register.R10)
+_SHORT_IF: Final = 0x74
+_PUSH_CONSTANT, _COMPARE = (b"\x6a", b"\x68"), (b"\x83\xf8", b"\x3d")  # push; cmp eax
+"""The opcodes for a constant of one byte, and of four."""
 _SHORT: Final = struct.Struct("=Bb")
 
 
@@ -67,12 +72,33 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
 
 
 def _before_function(site: Site, at: int) -> bytes:
-    """Passes translate.c the number and two arguments, and then goes on with the function."""
-    code = _SKIP_RED_ZONE + _PUSH[site.arguments[-1]] + _PUSH[site.arguments[0]]
-    code += _PUSH_CONSTANT + site.number.to_bytes(4, "little")
-    code += relative(CALL, at + len(code), BEFORE_FUNCTION_OFFSET)
+    """Announces the call, and then goes on with the function."""
+    code = _announce(site.number, site.arguments, at)
     code += relocate(site.call, site.address, at + len(code))
     return code + relative(JUMP, at + len(code), site.end)
+
+
+def _announce(number: int, registers: Sequence[int], at: int) -> bytes:
+    """Passes translate.c the number and two arguments.  Only the flags change."""
+    code = _SKIP_RED_ZONE + _PUSH[registers[-1]] + _PUSH[registers[0]] + _with_constant(_PUSH_CONSTANT, number)
+    return code + relative(CALL, at + len(code), BEFORE_FUNCTION_OFFSET)
+
+
+def _announce_by_number(at: int) -> bytes:
+    """Announces the system call in the registers, if its function would have done so."""
+    code = b""
+    for hook, (*others, last) in ANNOUNCED:
+        tests = _with_constant(_COMPARE, last)
+        for number in others:
+            tests = _with_constant(_COMPARE, number) + _SHORT.pack(_SHORT_IF, len(tests)) + tests
+        registers = [_OF_SYSCALL[position] for position in hook.positions]
+        then = _announce(hook.number, registers, at + len(code + tests) + _SHORT.size)
+        code += tests + _SHORT.pack(_SHORT_IF_NOT, len(then)) + then
+    return code
+
+
+def _with_constant(opcodes: tuple[bytes, bytes], number: int) -> bytes:
+    return opcodes[0] + bytes([number]) if number < 0x80 else opcodes[1] + number.to_bytes(4, "little")
 
 
 def _before_sigreturn(site: Site, at: int, bitmap: int) -> bytes:
@@ -87,6 +113,8 @@ def _instead_of_call(site: Site, at: int, bitmap: int) -> bytes:
     """Has translate.c make the call.  At a common site, the library still makes those that are not in the bitmap."""
     preparation = site.call.removesuffix(SYSCALL_INSTRUCTION)
     code = relocate(preparation, site.address, at)
+    if site.is_public:
+        code += _announce_by_number(at + len(code))
     if site.number == ANY_NUMBER:
         in_library = site.address + len(preparation)
         code += _IS_IN_BITMAP

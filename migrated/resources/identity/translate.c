@@ -14,7 +14,7 @@ enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 1
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { WRITEV = 20, LSEEK = 8, SEEK_SET = 0, SEEK_CUR = 1, SEEK_END = 2, STDERR = 2, O_APPEND = 02000 };
 enum { AT_EMPTY_PATH = 0x1000, AT_STATX_DONT_SYNC = 0x4000 };
-enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SHUTDOWN = 48, SENDMMSG = 307 };
+enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, SENDMMSG = 307 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
 enum { RENAME = 82, LINK = 86, SYMLINK = 88, RENAMEAT = 264, LINKAT, SYMLINKAT, UTIMENSAT = 280, RENAMEAT2 = 316, EXECVEAT = 322, FCHMODAT2 = 452 };
 enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
@@ -29,7 +29,7 @@ enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000, S
 enum { READ = 0, WRITE = 1, PWRITE = 18, SENDFILE = 40, PWRITEV2 = 328, RECVFROM = 45, SELECT = 23, EPOLL_WAIT = 232, FIONREAD = 0x541B };
 enum { SPLICE = 275, TEE = 276, VMSPLICE = 278 };
 enum { NO_MARK, INPUT_CONFIRMED, OWN_INPUT_COMPLETE, ALL_INPUT_COMPLETE }; /* as in relay/input_looks.py */
-enum { TTY_MAJOR = 5, PTS_MAJOR = 136 };
+enum { TTY_MAJOR = 5, PTS_MAJOR = 136, SIZE_TRIES = 1000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
 #define COMMON_LOG (~1UL)                                     /* as in identities.py */
@@ -154,8 +154,7 @@ static int sends_promptly(long socket, long flags) {
 }
 
 static int catches(long signo) {
-    word action[4];
-    action[0] = 0; /* clearing all of it would take more code, for which there is no room */
+    word action[4] = {0};
     call(&(struct registers){RT_SIGACTION, signo, 0, (long)action, sizeof(word), 0, 0, 0}, 0);
     return action[0] > 1;
 }
@@ -353,18 +352,21 @@ static word peek(long fd, union whole_statx *found) {
     return result ? 0 : make_device(found->status.major, found->status.minor);
 }
 
-/* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files.
- * Its fstat(2) also gives the kernel the present size, for which a mapping never asks. The kernel may ignore that reply
- * after a change of mode (see mfs/server/caching/refresh.py), and the call is then repeated. */
+/* Gives the kernel the present size of a file, for which a mapping never asks. The kernel may ignore a reply that an
+ * invalidation has crossed. The server then sends no more until one has got through: see mfs/server/caching/refresh.py. */
+static void renew_size(long fd) {
+    struct stat status;
+    union whole_statx known;
+    for (int tries = 0; tries < SIZE_TRIES && !promptly(FSTAT, fd, (long)&status, 0); tries++)
+        if (peek(fd, &known) != table.served || known.status.sizes[0] >= status.bytes) return;
+}
+
+/* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files. */
 static long mount_flags(long fd, long flags) {
     const volatile struct row *row = table.rows;
     struct stat status;
     struct statfs system;
-    union whole_statx known;
-    do {
-        if (promptly(FSTAT, fd, (long)&status, 0) || status.device != table.served) return 0;
-    } while (peek(fd, &known) && known.status.sizes[0] < status.bytes);
-    if (row->device != RESTRICTED) return 0;
+    if (row->device != RESTRICTED || promptly(FSTAT, fd, (long)&status, 0) || status.device != table.served) return 0;
     translate(&status.device, &status.inode, &status.atime, status.mode);
     word bit = 1UL << (status.device & 63), type = status.mode & TYPE;
     if (!(row->home_device & bit) || (type != REGULAR && type != DIRECTORY)) flags &= ~ST_RDONLY;
@@ -435,7 +437,7 @@ static int is_common_log(long fd) {
     return 0;
 }
 
-/* Called before a function of the C library that amounts to the call `number`: see call_sites.py. */
+/* Called before a function of the C library, or a use of syscall(2), that amounts to the call `number`: see call_sites.py. */
 __attribute__((used)) static void before_use(long number, long first, long second) {
     if (!table.count || (number == IOCTL && (unsigned)second != FIONREAD)) return;
     if (number == PWRITE && !is_common_log((int)first)) return;
@@ -467,10 +469,10 @@ static long seek_as_at_home(const struct registers *asked) {
 __attribute__((used)) static long call_as_at_home(const struct registers *asked) {
     long number = asked->rax;
     if (number == LSEEK) return seek_as_at_home(asked);
-    enum { ON_OUTPUT = 1UL << WRITE | 1UL << CLOSE | 1UL << WRITEV | 1UL << SENDFILE | 1UL << SENDTO | 1UL << SENDMSG | 1UL << SHUTDOWN };
-    if ((word)number < 64 && ON_OUTPUT >> number & 1) before_use(WRITE, asked->rdi, 0); /* through syscall(2) */
-    int maps_file = number == MMAP && !(asked->r10 & MAP_ANONYMOUS) && table.count;
-    if (maps_file && mount_flags(asked->r8, asked->rdx & PROT_EXEC ? ST_NOEXEC : 0)) return -EPERM;
+    if (number == MMAP && !(asked->r10 & MAP_ANONYMOUS) && table.count) {
+        if (asked->rdx & PROT_EXEC && mount_flags(asked->r8, ST_NOEXEC)) return -EPERM;
+        renew_size(asked->r8);
+    }
     long result = translated_call(asked);
     if (!result && (number == ACCESS || number == FACCESSAT || number == FACCESSAT2)) return access_as_at_home(asked);
     return after_lookup(asked, result);

@@ -171,6 +171,7 @@ def test_only_a_program_that_repeats_its_reads_takes_shared_input_with_a_handler
         ("file read 100", "home shim"),
         slow("file once 100", "home shim"),  # a blocking read
         ("file epoll 100", "guest shim"),
+        ("file syscall 100", "home shim"),
         ("pipe poll 262144", "home shim"),  # more than the host's pipe holds
         slow("file select 262144", "guest shim"),
         slow("pipe FIONREAD 262144", "guest shim"),

@@ -45,7 +45,8 @@ static int make_output(const char *kind, int number) {
 
 static void put(const char *kind, int fd, int turn) {
     if (!strcmp(kind, "stdout")) assert(putchar('x') == 'x' && !fflush(stdout));
-    else if (!strcmp(kind, "syscall") && turn % 2) assert(syscall(SYS_sendto, fd, "x", 1, 0, NULL, 0) == 1);
+    else if (!strcmp(kind, "syscall") && turn % 4 == 1) assert(syscall(SYS_sendto, fd, "x", 1, 0, NULL, 0) == 1);
+    else if (!strcmp(kind, "syscall") && turn % 2) assert(syscall(SYS_pwritev2, fd, &(struct iovec){"x", 1}, 1, -1L, 0, 0) == 1);
     else if (turn % 3 == 0) assert(write(fd, "x", 1) == 1);
     else if (turn % 3 == 1 || !strcmp(kind, "pipe") || !strcmp(kind, "terminal")) assert(writev(fd, &(struct iovec){"x", 1}, 1) == 1);
     else assert(send(fd, "x", 1, 0) == 1);

@@ -1,6 +1,7 @@
 """inputs.py CASE: a parent writes to a pipe of its child on node 2.  Prints what each has found, and where."""
 
 import contextlib
+import ctypes
 import fcntl
 import multiprocessing
 import os
@@ -12,6 +13,7 @@ import termios
 import time
 
 _BLOCKS, _BLOCK_BYTES, _PIPE_BYTES = 20, 200_000, 1 << 16
+_POLL = 7
 reader, writer = os.pipe()
 (asked, ask), (told, tell) = os.pipe(), os.pipe()
 
@@ -89,6 +91,8 @@ def announced(turn):
 def _is_ready(look):
     if look == "FIONREAD":
         return any(fcntl.ioctl(reader, termios.FIONREAD, bytes(4)))
+    if look == "syscall":
+        return bool(ctypes.CDLL(None).syscall(_POLL, (ctypes.c_int * 2)(reader, select.POLLIN), 1, 0))
     if look == "select":
         return bool(select.select([reader], [], [], 0)[0])
     (poll := getattr(select, look)()).register(reader, select.POLLIN)
