@@ -26,6 +26,8 @@ JOBS = (
     slow("consumers,announced-input,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     slow("consumers,growing-file,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     slow("fork-pool,announced-input,wide,1:move,4:finish"),
+    pytest.param("xargs,direct-calls,stop-file,2:home", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),
+    pytest.param("xargs,announced-store,stop-file,2:home", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),
     pytest.param("xargs,sanitizer,stop-file,2:home,2.1:interrupt", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),
 )
 FINDERS = (

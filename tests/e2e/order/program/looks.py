@@ -69,10 +69,12 @@ class StoredContents(OpenContents):
 
     def change(self, version):
         with open("/proc/self/status") as status:
-            if "Seccomp:\t2" in status.read():
-                return super().change(version)
-        with mmap.mmap(self.fd, _FAR + 8) as memory:
-            memory[_FAR:] = _digits(version)
+            is_away = "Seccomp:\t2" in status.read()
+        if is_away:
+            super().change(version)
+        else:
+            with mmap.mmap(self.fd, _FAR + 8) as memory:
+                memory[_FAR:] = _digits(version)
 
 
 class Size(Look):

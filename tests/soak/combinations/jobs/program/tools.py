@@ -23,6 +23,25 @@ int main(int count, char **words) {
     strcpy(mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, code, 0), words[1]);
     return usleep(20000) || puts(strcpy(heap, seen)) < 0;
 }"""
+_DIRECT_C = """#define _GNU_SOURCE
+#include <poll.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <unistd.h>
+int main(void) {
+    char byte;
+    while (syscall(SYS_poll, &(struct pollfd){0, POLLIN}, 1, -1) == 1 && syscall(SYS_read, 0, &byte, 1) == 1)
+        if (syscall(SYS_pwritev2, 1, &(struct iovec){&byte, 1}, 1, -1L, 0, 0) != 1) return 1;
+    return syscall(SYS_close, 1);
+}"""
+_STORE_C = """#include <fcntl.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+int main(int count, char **words) {
+    strcpy(mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, open("mapped", O_RDWR), 0), words[1]);
+    return mkdir("stored", 0700);
+}"""
 _GIT = "git -C shared/repository -c user.name=worker -c user.email=worker@localhost"
 
 
@@ -35,6 +54,13 @@ class Tool(NamedTuple):
 TOOLS = {
     "sanitizer": Tool('./checked "$2"', f"echo '{_ECHO_C}' | gcc -fsanitize=address,undefined -xc - -o checked"),
     "runtime": Tool('./runtime "$2"', f"echo '{_RUNTIME_C}' | gcc -xc - -o runtime"),
+    "direct-calls": Tool('echo "$2" | ./direct', f"echo '{_DIRECT_C}' | gcc -xc - -o direct"),
+    "announced-store": Tool(
+        """store=$PWD/store; cd "$1"; head -c 4096 /dev/zero > mapped; exec 3< mapped; cat mapped > /dev/null
+        "$store" "$2" & until [ -d stored ]; do sleep 0.01; done
+        tr -d '\\0' <&3; echo; wait $!; rm -r mapped stored""",
+        f"echo '{_STORE_C}' | gcc -xc - -o store",
+    ),
     "compiler": Tool(
         """cd "$1"; echo 'int puts(const char *); int main(void) { return puts(ITEM) < 0; }' > item.c
         gcc -O1 -DITEM="\\"$2\\"" -c item.c; gcc item.o -o item; ./item"""
