@@ -68,7 +68,7 @@ class Why(Catalog):
         _START_THERE,
     )
     UNHOOKED_POLL = (
-        "it polls the input at descriptor {fd} without a shared glibc, so it could miss data that is still at home",
+        "it polls the input at descriptor {fd}, and a program of its tree without a shared glibc could miss data there",
         _START_THERE,
     )
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE

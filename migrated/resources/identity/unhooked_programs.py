@@ -43,16 +43,20 @@ class LookupCheck(Check):
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         inputs = {entry.key for _, entry in tree[0].relayed if entry.kind != "tty" and entry.access != os.O_WRONLY}
-        for one in tree if inputs else ():
-            pid = one.facts.pid
-            try:
-                polled = _polled(pid, one.descriptors) if bypasses_hooks(pid, read_layout(pid)) else []
-            except ProcessGone, OSError:
-                continue  # it has ended, has started another program, or has closed the descriptor
-            for entry in polled:
+        if not inputs or not any(_is_unhooked(one.facts.pid) for one in tree):
+            return []
+        for one in tree:  # any process can pass an input on to such a program, which then starts without a recall
+            for entry in _polled(one.facts.pid, one.descriptors):
                 if entry.key in inputs and entry.access != os.O_WRONLY:
                     return [Why.UNHOOKED_POLL(fd=entry.fd)]
         return []
+
+
+def _is_unhooked(pid: int) -> bool:
+    try:
+        return bypasses_hooks(pid, read_layout(pid))
+    except ProcessGone, OSError:  # it has ended, or has started another program
+        return False
 
 
 def bypasses_hooks(pid: int, mappings: list[Mapping]) -> bool:
@@ -85,7 +89,7 @@ def _polled(pid: int, descriptors: list[Descriptor]) -> list[Descriptor]:
     """The descriptors that are non-blocking, or in an epoll set."""
     watched: set[int] = set()
     for epoll in (entry.fd for entry in descriptors if entry.target == SET):
-        with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # closed meanwhile
             watched.update(fd for fd, _, _ in epoll_targets(fdinfo_lines(pid, epoll)))
     return [entry for entry in descriptors if entry.flags & os.O_NONBLOCK or entry.fd in watched]
 

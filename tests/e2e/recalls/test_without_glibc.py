@@ -109,6 +109,18 @@ def test_a_program_without_hooks_stays_while_it_polls_an_input(home, build):
 
 
 @pytest.mark.needs("libc.a")
+def test_so_does_its_parent_which_could_pass_that_input_on(home):
+    child = "(child := subprocess.Popen(sys.argv[1], stdin=-1, stdout=-1)).stdout.readline()"
+    code = f"import os, subprocess, sys; {child}; os.set_blocking(0, False); print('ready', flush=True); child.wait()"
+    with start(home, PYTHON, "-c", code, built(home, "gcc", "-static"), user="om") as process:
+        try:
+            with pytest.raises(MosixError, match="it polls the input at descriptor 0"):
+                migrate(home, process, 2)
+        finally:
+            process.kill()
+
+
+@pytest.mark.needs("libc.a")
 def test_a_small_static_pie_moves(home):
     with start(home, built(home, "gcc", "-static-pie"), user="om") as process:
         migrate(home, process, 2)
