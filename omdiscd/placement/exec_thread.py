@@ -3,6 +3,7 @@
 import _thread
 import asyncio
 import contextlib
+import os
 import queue
 from collections.abc import Callable
 from typing import Final
@@ -63,6 +64,7 @@ class ExecThread:
 
     def _allow_if_blocked(self) -> None:
         """On an older kernel the seize waits for the exec: see stop_at_exec.py."""
+        os.sched_yield()  # the thread has the same real-time priority, and cannot preempt this one
         with contextlib.suppress(OSError):  # the thread has just ended, or the kernel does not tell
             if not self._answering.locked() and (not self._tid or read_syscall(self._tid).number != _PTRACE):
                 self._loop.call_later(_SEIZE_POLL_S, self._allow_if_blocked)
