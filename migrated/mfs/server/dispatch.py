@@ -49,6 +49,7 @@ from migrated.mfs.protocol.requesters import introduced
 from migrated.mfs.protocol.root_mark import is_roots
 from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
+from migrated.mfs.server.caching.data_files import LISTING
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_operations import CompilerOperations
@@ -89,6 +90,7 @@ _REVEALING_NOTHING: Final = _USERLESS | {Opcode.FLUSH}
 _NOT_ORDERED: Final = _REVEALING_NOTHING | {Opcode.WRITE, Opcode.INIT}
 """The reply to any other request comes after the invalidations for all changes so far (see docs/dev/order.md)."""
 _TELLING_ATTRIBUTES: Final = ASKS_ATTRIBUTES | {Opcode.SETATTR}
+_LISTINGS: Final = frozenset({Opcode.OPENDIR, Opcode.READDIR, Opcode.READDIRPLUS})
 
 _OPERATIONS: Final[dict[int, FuseOperation]] = {
     **ops_names.OPERATIONS,
@@ -212,8 +214,9 @@ class ServedConnection:
         if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
         elif is_ordered:
-            has_attributes = opcode in _TELLING_ATTRIBUTES
-            self._put_before_reply(watch.before_reply(header.nodeid, *own, has_attributes=has_attributes))
+            about = header.nodeid if opcode in _TELLING_ATTRIBUTES else 0
+            name = bytes(body[:-1]) if opcode == Opcode.LOOKUP else LISTING if opcode in _LISTINGS else None
+            self._put_before_reply(watch.before_reply(about, *own, (header.nodeid, name)))
             self._has_revealed = False
         elif changes:
             watch.poll(*own)

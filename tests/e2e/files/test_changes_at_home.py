@@ -182,6 +182,18 @@ def test_a_read_returns_what_a_brief_mapping_has_stored(home: Node, parent: str,
             assert ask(reader, "os.pread(held, 1, 0)[0]") == str(number)
 
 
+def test_a_job_keeps_its_pages_while_others_make_files_beside_its_own(home: Node) -> None:
+    """A file on tmpfs may always have been stored to, but these names announce nothing to the job."""
+    top = new_directory(home, "/dev/shm")
+    with python(home, top) as other, python(home, top, "placed") as job:
+        ask(other, "open('input', 'wb').write(bytes(1 << 22))")
+        step = "sum(pages[::4096]), open(f'own{n}', 'w').close(), select.select([], [], [], 0.02)"
+        faults = "int(open('/proc/self/stat').read().split()[11])"
+        other.stdin.write(b"[(os.mkdir(str(n)), select.select([], [], [], 0.01)) for n in range(300)] and 0\n")
+        ask(job, "len(pages := mmap.mmap(os.open('input', 0), 0, mmap.MAP_PRIVATE, mmap.PROT_READ))")
+        assert ask(job, f"len({{({step}, {faults})[-1] for n in range(20)}}) <= 3, {IS_AWAY}") == "(True, True)"
+
+
 @pytest.mark.parametrize("how", AWAY)
 def test_a_change_through_another_link_is_seen_at_once(home: Node, how: str) -> None:
     top = new_directory(home, "/tmp")

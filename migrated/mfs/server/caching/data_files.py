@@ -11,13 +11,21 @@ Libraries and installed files are exempt. Every program has some open, so every 
 
 import contextlib
 import os
+from typing import Final
 
 from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.caching.attr_leases import Slot
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.probe.file_users import is_data_file, is_installed
 from migrated.probe.paths import read_path
+
+LISTING: Final = b"."
+"""In place of a name: all names of a directory."""
+Told = tuple[int, bytes | None]
+"""The node that a reply is about, and the name in it, if any."""
+_NEWS_MAX: Final = 1 << 14
 
 
 def _is_elf(fd: int) -> bool:
@@ -33,8 +41,20 @@ class DataFiles:
     def __init__(self, mapped: MappedForWriting, order: InvalidationOrder) -> None:
         self._mapped, self._order = mapped, order
         self._open: dict[int, Inode] = {}
-        self.news: set[int] = set()
-        """The files and directories that others may have changed since the last `check`."""
+        self._news: set[int | Slot] = set()
+        """The nodes and names that others may have changed since the last `check`."""
+
+    def note_news(self, node_id: int, directory: int = 0, name: bytes = b"") -> None:
+        """Another process may have changed this node, and this name and so its directory's listing."""
+        if len(self._news) < _NEWS_MAX:
+            self._news.update((node_id, (directory, name), (directory, LISTING)))
+
+    def is_news(self, node_id: int, name: bytes | None) -> bool:
+        """Whether a reply about a node, or a name in it, can tell of such a change.
+
+        Any other reply must not cause a `check`: that drops the pages of each file that is new or on tmpfs.
+        """
+        return node_id in self._news or (node_id, name) in self._news or len(self._news) >= _NEWS_MAX
 
     def opened(self, node: Inode, fd: int, status: os.stat_result) -> bool:
         """Record an open for reading, before its reply. Returns whether it is a data file."""
@@ -62,7 +82,7 @@ class DataFiles:
 
     def check(self, but: int = 0) -> list[Inode]:
         """The open files that may have changed, other than the node `but`. Blocks as long as stat(2) does."""
-        self.news.clear()
+        self._news.clear()
         if self._open:
             self._mapped.update()
         changed = []

@@ -24,7 +24,7 @@ from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_in
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
 from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
-from migrated.mfs.server.caching.data_files import DataFiles
+from migrated.mfs.server.caching.data_files import DataFiles, Told
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.caching.file_watches import FileWatches, present_status
 from migrated.mfs.server.caching.mount_changes import MountChanges
@@ -251,7 +251,7 @@ class Invalidator:
         Events for the node `changed` and for `names` are skipped, since the guest has just caused them.
         """
         self._rotate()
-        known, is_amended = len(self._invalidations), False
+        known, displaced, is_amended = len(self._invalidations), len(self._displaced), False
         stale: set[int] = set()
         lost: set[tuple[int, bytes]] = set()
         if self.order is not None:
@@ -284,7 +284,7 @@ class Invalidator:
             if is_own:
                 self._mark_changed(node_id)  # a process at home may have changed it too
                 continue
-            self._note_news(node_id or directory, directory)
+            self._note_news(node_id or MISSING, directory, name)
             if mask & _RENAMED == _RENAMED:
                 self._renamed.append((directory, name))
             if mask & MODIFY:
@@ -303,7 +303,7 @@ class Invalidator:
         for node_id in stale:
             self._invalidate(node_id)
         self._written.clear()
-        if is_amended:  # the proxy tells of that change without asking
+        if is_amended and len(self._displaced) > displaced:  # the proxy tells of a lost name without asking
             self._refresh_stored()
         if lost:
             self.removed.lost(lost)
@@ -350,9 +350,9 @@ class Invalidator:
         if not is_own and (mask & ATTRIB or (mask & MODIFY and file.id not in self._uncached)):
             stale.add(file.id)
 
-    def _note_news(self, node_id: int, *directory: int) -> None:
+    def _note_news(self, node_id: int, directory: int = 0, name: bytes = b"") -> None:
         if self.data_files is not None and node_id not in self._written:
-            self.data_files.news.update((node_id, *directory))
+            self.data_files.note_news(node_id, directory, name)
 
     def _refresh_stored(self, but: int = 0) -> None:
         """Drop the pages that a mapping at home may have overwritten."""
@@ -395,8 +395,6 @@ class Invalidator:
         self._lacking.discard(node_id)
         self._displaced.discard(node_id)
         self._files.forget(node_id)
-        if self.data_files is not None:
-            self.data_files.news.discard(node_id)
         if self._standing is not None:
             self._standing.uncover(node_id)
         if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
@@ -421,21 +419,21 @@ class Invalidator:
         self._refresh(filter(None, {locked, *self._take_changed(), *stored_to}), invalidate_pages)
         return self.take() + invalidate_pages(MISSING)
 
-    def before_reply(self, about: int, changed: int, names: Collection[bytes], *, has_attributes: bool) -> bytes:
+    def before_reply(self, about: int, changed: int, names: Collection[bytes], told: Told) -> bytes:
         """Return the invalidations to send before any other reply, since each can tell a job of a change at home.
 
         `changed` and `names` are as for `poll`. A changed name may be a lock file, so pages are dropped as in `gained`.
-        If the reply has the attributes of the node that it is `about`, an invalidation of those comes after it. The
-        kernel would ignore them otherwise.
+        The attributes of the node that the reply is `about` are invalidated after it, or the kernel would ignore them.
+        If others have changed what the reply has `told` of, that may announce a store to a mapping.
         """
         self.poll(changed, names)
         if names:
             self._refresh(self._take_changed(), stale_pages)
-        if self.data_files is not None and about in self.data_files.news:
-            self._refresh_stored(but=about)  # its new time makes the kernel drop its own pages
+        if self.data_files is not None and self.data_files.is_news(*told):
+            self._refresh_stored(but=told[0])  # its new time makes the kernel drop its own pages
         if not self._invalidations:
             return b""
-        later, earlier = invalidate_attributes(about if has_attributes else 0), bytearray()
+        later, earlier = invalidate_attributes(about), bytearray()
         for message in split_messages(self.take()):
             (self._invalidations if message == later else earlier).extend(message)
         return bytes(earlier)
