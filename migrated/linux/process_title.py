@@ -70,4 +70,5 @@ def is_debugger(tracer: int) -> bool:
             status = status_fields(int(status["PPid"]))
     except FileNotFoundError, ProcessLookupError:
         return False
-    return not (status["Name"].startswith(PREFIX) and status["Uid"].split()[1] == "0")
+    saved_uid = status["Uid"].split()[2]  # the effective uid is a user's while a helper acts for it
+    return not (status["Name"].startswith(PREFIX) and saved_uid == "0")

@@ -13,6 +13,7 @@ import pytest
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.linux.netlink import messages
+from migrated.linux.process_title import is_debugger
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.probe.sockets.unix_diag import UnixSocket, parse_socket, unix_sockets
 from migrated.probe.status import children
@@ -271,6 +272,14 @@ def test_a_process_that_a_helper_holds_is_told_from_one_in_a_debugger(name: str,
     seize = "import ctypes; libc = ctypes.CDLL(None); libc.prctl(15, b'{}'); assert not libc.ptrace(0x4206, {}, 0, 0)"
     with program("") as pid, program(seize.format(name, pid)):
         assert why.is_among(survey(pid).reasons)
+
+
+@pytest.mark.root
+def test_a_helper_that_acts_as_a_user_is_no_debugger() -> None:
+    with program("import ctypes; ctypes.CDLL(None).prctl(15, b'om-placer'); os.seteuid(1000)") as helper:
+        assert not is_debugger(helper)
+    with program("import ctypes; ctypes.CDLL(None).prctl(15, b'om-placer'); os.setuid(1000)") as impostor:
+        assert is_debugger(impostor)
 
 
 def end_before_its_maps_are_read(monkeypatch, victim):
