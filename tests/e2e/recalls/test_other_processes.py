@@ -4,7 +4,7 @@ import pytest
 
 from migrated.core.syscall_table import LOOKUPS, TABLE
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.e2e.recalls.test_recall import where
+from tests.e2e.recalls.test_recall import where, why_it_came
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -61,7 +61,8 @@ def test_a_call_on_another_process_is_made_at_home(home, name):
     with start(*evaluator, user="om") as other, start(*evaluator, user="om") as job:
         prepared(home, job, other)
         assert ask(job, f"call({name!r}, {ARGUMENTS[name]})") == "True"
-        assert where(home, job) != 2
+        assert ask(job, "'Seccomp:\\t0' in open('/proc/self/status').read()") == "True"
+        assert "because it was about to" in why_it_came(home, job)
 
 
 def test_a_name_that_home_lacks_too_causes_no_recall(home):
