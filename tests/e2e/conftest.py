@@ -18,6 +18,8 @@ from tests.support.shell_screen import Screen
 
 PROGRAMS = Path(__file__).parent / "programs"
 PYTHON = "/usr/bin/python3"
+IS_AWAY = r"'Seccomp:\t0' not in open('/proc/self/status').read()"
+"""An expression for the job to evaluate."""
 _ENDING_S = 3.0
 FIRST_POINTS_ONLY = "[migration]\npoint_share = 0.001\nhold_output_s = 0.05\n"
 """So that a test neither waits for held output, nor holds a recovery point at the fault point of a move."""

@@ -5,10 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, migrate, start
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-IS_AWAY = "'Seccomp:\\t0' not in open('/proc/self/status').read()"
 MOUNTS = """
 mkdir -p shared/loop one/lib two/lib read-only; echo one > one/name; echo two > two/name; echo old > shared/file
 touch alias; chown -R om .

@@ -9,7 +9,7 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, tmp_on_disk
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, migrate, tmp_on_disk
 from tests.e2e.placement.test_placed_jobs import USER, WHERE, home, jobs, lab, shell  # noqa: F401
 from tests.support.fault_lab import held
 from tests.support.tiers import slow
@@ -25,8 +25,11 @@ def watch(path):
 for line in sys.stdin:
     print(eval(line), flush=True)
 """
-AWAY = ["placed", "moved"]
-IS_AWAY = "'Seccomp:\\t0' not in open('/proc/self/status').read()"
+LAUNCHERS = {
+    "placed": ["mosrun", "-l", "-2"],
+    "moved": ["mosrun", "-l", "sh", "-c", 'migrate $$ 2; exec "$@"', "sh"],
+}
+AWAY = list(LAUNCHERS)
 RENAMES, LINKS = "os.rename('file', 'old'), os.rename('old', 'file')", "os.link('file', 'link'), os.unlink('link')"
 APPENDS = """
 import os, subprocess, sys, time
@@ -234,22 +237,8 @@ def test_a_move_outlasts_a_change_of_an_open_files_permissions(home: Node) -> No
 
 def follow(home: Node, how: str, *program: str, also: str = "0", record_bytes: int = 1) -> str:
     """`also`: what the writer at home does after each record."""
-    launcher = (
-        ["mosrun", "-l", "-2"] if how == "placed" else ["mosrun", "-l", "sh", "-c", 'migrate $$ 2; exec "$@"', "sh"]
-    )
-    command = [
-        "env",
-        f"ALSO={also}",
-        f"BYTES={record_bytes}",
-        "nomig",
-        PYTHON,
-        "-c",
-        APPENDS,
-        *launcher,
-        PYTHON,
-        "-c",
-        *program,
-    ]
+    writer = ["env", f"ALSO={also}", f"BYTES={record_bytes}", "nomig", PYTHON, "-c", APPENDS]
+    command = [*writer, *LAUNCHERS[how], PYTHON, "-c", *program]
     return home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout
 
 

@@ -7,8 +7,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, tmp_on_disk
-from tests.e2e.ipc.test_shared_descriptors import IS_AWAY, family
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, migrate, read_line, start, tmp_on_disk
+from tests.e2e.ipc.test_shared_descriptors import family
 from tests.e2e.moves.test_onward import where
 from tests.support.tiers import slow
 

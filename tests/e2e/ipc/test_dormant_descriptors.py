@@ -3,8 +3,8 @@
 import pytest
 
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask, start
-from tests.e2e.ipc.test_shared_descriptors import IS_AWAY, family
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, start
+from tests.e2e.ipc.test_shared_descriptors import family
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]

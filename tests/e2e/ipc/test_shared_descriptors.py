@@ -7,11 +7,10 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, start
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, start
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-IS_AWAY = r"'Seccomp:\t2' in open('/proc/self/status').read()"
 SET_UP = {
     "pipe": "peer, shared = map(open, os.pipe(), 'rw')",
     "terminal": "peer, shared = map(open, os.openpty(), 'rw')",

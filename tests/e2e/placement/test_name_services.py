@@ -7,7 +7,7 @@ import pytest
 
 from omlab import desk
 from omlab.process import PIPE, NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, migrate, read_line, start
 from tests.e2e.placement.test_placed_recovery import SLEEP, end_standing_jail, placed
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.fault_lab import LEASE_S
@@ -32,7 +32,6 @@ for line in sys.stdin:
 """
 LOOKUPS = "pwd.getpwuid(4242)[0], grp.getgrgid(1000)[0], socket.getaddrinfo('node1', 0)[0][4][0]"
 ANSWERS = "('ada', 'om', '10.77.0.1')"
-IS_AWAY = r"'Seccomp:\t2' in open('/proc/self/status').read()"
 HAS_CACHE = "'/nscd/passwd' in open('/proc/self/maps').read()"
 
 

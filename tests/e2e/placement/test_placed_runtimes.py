@@ -11,7 +11,7 @@ from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, migrate, start
 from tests.e2e.placement.test_placed_jobs import USER, home, jobs, lab  # noqa: F401
 from tests.support.shell_screen import Screen
 
@@ -19,7 +19,6 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 EVALUATES = (
     "import ctypes, mmap, os, sys\nlibc = ctypes.CDLL(None)\nprint('ready')\nfor line in sys.stdin: print(eval(line))"
 )
-IS_AWAY = "'Seccomp:\\t2' in open('/proc/self/status').read()"
 
 
 @contextlib.contextmanager

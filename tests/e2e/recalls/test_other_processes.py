@@ -3,7 +3,7 @@
 import pytest
 
 from migrated.core.syscall_table import LOOKUPS, TABLE
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.conftest import IS_AWAY, PYTHON, ask, migrate, start
 from tests.e2e.recalls.test_recall import where, why_it_came
 from tests.support.tiers import slow
 
@@ -61,7 +61,7 @@ def test_a_call_on_another_process_is_made_at_home(home, name):
     with start(*evaluator, user="om") as other, start(*evaluator, user="om") as job:
         prepared(home, job, other)
         assert ask(job, f"call({name!r}, {ARGUMENTS[name]})") == "True"
-        assert ask(job, "'Seccomp:\\t0' in open('/proc/self/status').read()") == "True"
+        assert ask(job, IS_AWAY) == "False"
         assert "because it was about to" in why_it_came(home, job)
 
 
