@@ -251,7 +251,7 @@ class Invalidator:
         Events for the node `changed` and for `names` are skipped, since the guest has just caused them.
         """
         self._rotate()
-        known, displaced, is_amended = len(self._invalidations), len(self._displaced), False
+        known, is_amended, is_displaced = len(self._invalidations), False, False
         stale: set[int] = set()
         lost: set[tuple[int, bytes]] = set()
         if self.order is not None:
@@ -298,12 +298,13 @@ class Invalidator:
                     stale.add(node_id)
                     if node_id in self._known:
                         self._displaced.add(node_id)
+                        is_displaced = True
             elif node_id is not None and (mask & ATTRIB or node_id not in self._uncached):
                 stale.add(node_id)
         for node_id in stale:
             self._invalidate(node_id)
         self._written.clear()
-        if is_amended and len(self._displaced) > displaced:  # the proxy tells of a lost name without asking
+        if is_amended and is_displaced:  # the proxy tells of a lost name without asking
             self._refresh_stored()
         if lost:
             self.removed.lost(lost)
