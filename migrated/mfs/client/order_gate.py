@@ -12,8 +12,8 @@ A reply from home passes these steps, in this order:
 1. In a compiler jail, a reply with attributes queues in the compilers' dropper while that is busy, and skips the rest.
 2. It is written in the first of these ways that applied when it arrived:
    a. by the notifier, if it is the first reply after an INVAL_INODE of pages;
-   b. by the dropper, if that is busy, and the reply changes a name, or has attributes that a drop has crossed
-      or that are of a growing file;
+   b. by the dropper, if that is busy, and the reply tells of a name, or has attributes that a drop has crossed
+      or that are of a file that others change;
    c. at once.
 
 The notifier and the droppers are threads, since the kernel expires a name only under the lock of its directory, and
@@ -59,6 +59,9 @@ _CHANGES: Final = frozenset(
         Opcode.SETXATTR,
         Opcode.REMOVEXATTR,
     }
+)
+_TELL_OF_NAMES: Final = frozenset(
+    {*MAKES_OR_REMOVES_NAMES, Opcode.LOOKUP, Opcode.OPENDIR, Opcode.READDIR, Opcode.READDIRPLUS}
 )
 GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, *_CHANGES, Opcode.FLUSH})
 """The opcodes of the requests that `holds_request` must see."""
@@ -178,7 +181,7 @@ class OrderGate(PlainGate):
         return self._synchronizes(header.unique, _Held(release, now + _PATIENCE_S, 0, job, thread, is_name))
 
     def pass_reply(self, opcode: int, unique: int, reply: memoryview, write: _Write, now: float) -> None:
-        follows_drop = opcode in MAKES_OR_REMOVES_NAMES or unique in self._crossed
+        follows_drop = opcode in _TELL_OF_NAMES or unique in self._crossed
         self._crossed.discard(unique)
         write = self._writer(self._dropper.tell if follows_drop and self._dropper.is_busy else write)
         if opcode == Opcode.LOOKUP and (found := number_in(reply)) in self._names:

@@ -7,6 +7,10 @@ as an invalidation, a removal or a listing.  But it always takes a greater size 
 So the file server counts how often others have made an open file grow.  It puts that count and the file's last byte
 into an unused field of its replies.  For a new count, the proxy first drops the pages and stores that byte.
 
+The kernel shows new attributes to all threads before it has dropped the old pages.  So each reply with that field waits
+for the proxy's drops, and no reply to another request lets the kernel cache the attributes of such a file.  The same
+holds for a file that others have only overwritten.  Its count is 0, and the file server asks for the drop.
+
 Another thread's write could be undone by that byte, and the kernel takes even an outdated size from the reply to its
 SETATTR or LINK.  So a job is recalled if such a change comes close to the read of a new size.
 """
@@ -48,8 +52,11 @@ def with_growth(attr_out: bytes, growths: int, read_byte: Callable[[int], bytes]
     (size_bytes,) = _SIZE.unpack_from(attr_out)
     if not (last_byte := read_byte(size_bytes - 1) if size_bytes else b""):  # it has been cut back
         return attr_out
-    number = (growths % ((1 << 24) - 1) + 1).to_bytes(3, "little")
-    return attr_out[:_FIELD_AT] + last_byte + number + attr_out[ATTR_HEAD.size :]
+    return attr_out[:_FIELD_AT] + last_byte + _number(growths) + attr_out[ATTR_HEAD.size :]
+
+
+def _number(growths: int) -> bytes:
+    return (growths % ((1 << 24) - 1) + 1).to_bytes(3, "little")
 
 
 def growth_in(opcode: int, reply: memoryview) -> Growth | None:
@@ -91,7 +98,7 @@ class GrowingFiles:
 
     def is_new(self, node_id: int, growth: Growth) -> bool:
         """Whether the kernel has yet to be given this size."""
-        return growth.number != self._numbers.get(node_id)
+        return growth.number not in (_number(0), self._numbers.get(node_id))
 
     def takes(self, node_id: int, growth: Growth, thread: int, now: float) -> bool:
         """Whether the kernel may be given a new size for a read of `thread`.  If so, that is recorded."""

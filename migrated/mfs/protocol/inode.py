@@ -1,6 +1,7 @@
 """The file server's record of one inode that the host's kernel knows. Plain data."""
 
 import os
+import stat
 from typing import Final
 
 from migrated.mfs.protocol.file_origin import FileOrigin
@@ -21,10 +22,10 @@ class Inode:
     """
 
     __slots__ = (
-        "emptied_at", "fd", "growths", "handles", "has_grown", "has_open_lease", "has_shrunk", "id",
-        "is_followed", "is_inherited", "is_read_cached", "is_uncached", "key", "kind", "listed", "may_use_pages",
-        "name", "origin", "pages", "parent", "refs", "rights", "sent", "size_bytes", "told", "unsure_replies",
-        "unsure_rights", "used", "used_fd",
+        "emptied_at", "fd", "growths", "handles", "has_grown", "has_old_pages", "has_open_lease", "has_shrunk", "id",
+        "is_followed", "is_inherited", "is_overwritten", "is_read_cached", "is_uncached", "key", "kind", "listed",
+        "may_use_pages", "mtime_ns", "name", "origin", "pages", "parent", "refs", "rights", "sent", "size_bytes",
+        "told", "unsure_replies", "unsure_rights", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -49,11 +50,24 @@ class Inode:
         self.rights: tuple[int, ...] = ()  # likewise
         self.unsure_rights = 0  # likewise
         self.growths, self.has_shrunk = 0, False  # see growing_files.py; the second is of its last change of size
+        self.mtime_ns: int | None = None  # in the last reply, unless the job has changed the file since
+        self.is_overwritten = False  # whether others have changed or cut it while it was open
+        self.has_old_pages = False  # whether a reply has told of that, and only the kernel drops its pages
         self.is_followed = False  # whether a read or seek has met a new size
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
         # Only on a standing connection:
         self.has_open_lease = False
         self.is_inherited = False  # a second node for a file, see mfs/server/standing/inherited_files.py
+
+    @property
+    def is_changed_by_others(self) -> bool:
+        """Whether it is open for cached reads, and others have made it grow or overwritten it (see growing_files)."""
+        return self.is_read_cached and self.handles > 0 and (self.growths > 0 or self.is_overwritten)
+
+    @property
+    def needs_getattr(self) -> bool:
+        """Whether the kernel may cache no attributes from other replies. For a FIFO, see client/fifo_opens.py."""
+        return self.kind == stat.S_IFIFO or self.is_changed_by_others
 
     def keeps_pages(self, status: os.stat_result, now: float, *, shows_changes: bool) -> bool:
         """Record an open of the file, and return whether the host's kernel may keep the pages that it has.

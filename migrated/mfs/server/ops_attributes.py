@@ -27,8 +27,10 @@ from migrated.mfs.protocol.fuse_structs import (
 from migrated.mfs.protocol.fuse_wire import STATX_BTIME, name_at, statx_out
 from migrated.mfs.protocol.growing_files import with_growth
 from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.invalidation_order import stale_pages
+from migrated.mfs.protocol.no_opens import NEEDS_HOME
 from migrated.mfs.server.caching.lookup_prefetch import PREFETCH_BUDGET
-from migrated.mfs.server.caching.refresh import note_resize
+from migrated.mfs.server.caching.refresh import is_just_cut, note_resize, refresh
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import FuseOperation, ServerSession
 
@@ -48,6 +50,8 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = GETATTR_IN.unpack(body)
     file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
     node = session.nodes.known(header.nodeid)
+    if file is not None:
+        _check_pages(session, file.node, header.pid)
     was_uncached = session.watch is not None and session.watch.is_uncached(header.nodeid)
     if session.watch is not None:
         session.watch.before_attributes(header.nodeid)
@@ -55,8 +59,10 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
             session.watch.check_name(node)
     had_none = session.watch is not None and header.nodeid in session.watch.awaiting
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
-    if node is not None and _tells_growth(node, file) and (reader := _cached_reader(session, node, file)):
+    if node is not None and _follows_drop(node, file) and (reader := _cached_reader(session, node, file)):
         answer = with_growth(answer, node.growths, partial(os.pread, reader.fd, 1))
+        if node.has_old_pages and session.watch is not None and not session.has_no_opens:
+            session.ahead += refresh(node, stale_pages, will_ask=True)
     if node is not None:
         session.track(node, with_lacking=not had_none)
         if node.kind == stat.S_IFDIR:
@@ -71,9 +77,16 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     return answer
 
 
-def _tells_growth(node: Inode, asking: ServedFile | None) -> bool:
+def _follows_drop(node: Inode, asking: ServedFile | None) -> bool:
     """The kernel then ignores the reply itself, which must not be needed for a smaller size or for new rights."""
-    return bool(node.growths and node.handles) and not node.has_shrunk and not (node.unsure_rights and asking is None)
+    return node.is_changed_by_others and not is_just_cut(node) and not (node.unsure_rights and asking is None)
+
+
+def _check_pages(session: ServerSession, node: Inode, caller: int) -> None:
+    """Raises NEEDS_HOME if another thread may still be dropping old pages, and this reply must not follow a drop."""
+    can_recall = caller and session.can_recall and not (session.is_arriving or session.has_no_opens)
+    if can_recall and node.has_old_pages and node.is_changed_by_others and is_just_cut(node):
+        raise OSError(NEEDS_HOME, "the file has been cut")
 
 
 def _cached_reader(session: ServerSession, node: Inode, asking: ServedFile | None) -> ServedFile | None:

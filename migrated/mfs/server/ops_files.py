@@ -108,6 +108,8 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int, *, is_borr
         _share(file, common, flags)
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
     session.watch_file(node, status)
+    if flags & os.O_TRUNC:
+        note_resize(node, 0)
     data_files = _note_reader(session, fd, node, status, flags)
     if standing is not None:
         keeps_pages = standing.keeps_pages(node, status, now)
@@ -487,8 +489,8 @@ def fallocate(session: ServerSession, header: Header, body: memoryview) -> bytes
     args = FALLOCATE_IN.unpack(body)
     file = session.file(args.fh)
     fs_syscalls.fallocate(file.fd, args.mode, args.offset, args.length)
-    if not args.mode & fs_syscalls.KEEP_SIZE:
-        note_resize(file.node, max(file.node.size_bytes, args.offset + args.length))
+    end = -1 if args.mode & fs_syscalls.KEEP_SIZE else args.offset + args.length
+    note_resize(file.node, max(file.node.size_bytes, end))
     return b""
 
 

@@ -50,14 +50,15 @@ def look_up_all(
             times = _LEASED
         else:
             times = uncached if is_uncached else cached
-        if node.kind == stat.S_IFIFO:
+        shown = attributes(status)
+        if node.needs_getattr:
             times = times[0], 0, times[2], 0
         if node.fd >= 0:
             is_crowded = table.crowded
         if node.kind == stat.S_IFDIR:
             session.track(node)
         size = len(name)
-        head = pack_entry_and_dirent(node.id, 0, *times, *attributes(status), ino, position, size, kind)
+        head = pack_entry_and_dirent(node.id, 0, *times, *shown, ino, position, size, kind)
         parts += head, name, _PADDING[size & 7]
         ids[slot] = node.id
         nodes.append(node)

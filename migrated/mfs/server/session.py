@@ -30,7 +30,7 @@ from migrated.mfs.server.caching.dir_lease_grant import BODY_LEASE_S, DirLeaseGr
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
-from migrated.mfs.server.caching.refresh import note_rights, note_size
+from migrated.mfs.server.caching.refresh import note_contents, note_rights
 from migrated.mfs.server.caching.write_credits import Credits
 from migrated.mfs.server.directory_notices import DirectoryNotices
 from migrated.mfs.server.home_mounts import HomeMounts
@@ -284,7 +284,7 @@ class ServerSession:
         if self.promised and (promised := self.promised.get((device, ino))):
             size, mtime_ns = max(size, promised[0]), max(mtime_ns, promised[1])
         if (node := self.nodes.with_key((device, ino))) is not None:
-            note_size(node, size if stat.S_ISREG(mode) else 0)
+            note_contents(node, size if stat.S_ISREG(mode) else 0, mtime_ns)
             note_rights(node, (mode, uid, gid))
             if self.watch is not None:
                 self.watch.awaiting.discard(node.id)
@@ -347,12 +347,13 @@ class ServerSession:
             entry = attr = self._timeout
         if self.attr_leases.record(node, st, slot, time.monotonic()):
             entry = attr = self.attr_leases.lease_s(node), 0
-        if node.kind == stat.S_IFIFO:  # see client/fifo_opens.py
-            attr = 0, 0
         # The kernel checks no ACL for a file's owner.
         is_checked = node.kind == DIRECTORY or st.st_uid != self.user
         self.track(node, with_lacking=is_checked)
-        return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
+        attributes = self.attributes(st)
+        if node.needs_getattr:
+            attr = 0, 0
+        return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *attributes)
 
     def remembers_missing(self, directory: Inode) -> bool:
         """Whether the kernel may cache missing names in this directory.
@@ -419,7 +420,9 @@ class ServerSession:
         """Like `attr_out` for the open `node`, without a lease."""
         status = os.stat(node.fd)
         self.attr_leases.record_unleased(node, status)
-        return self.attr_out(status, node if node.is_inherited or self.lacks_watch(node) else None)
+        attributes = self.attributes(status)
+        is_uncached = node.needs_getattr or node.is_inherited or self.lacks_watch(node)
+        return pack_attr_out(*((0, 0) if is_uncached else self._timeout), *attributes)
 
     def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""

@@ -215,6 +215,7 @@ class Invalidator:
     def opened(self, node: Inode, status: os.stat_result, *, keeps_pages: bool) -> None:
         """Record an open of a regular file, before its reply."""
         self._open[slot_of(node)] = node
+        node.has_old_pages &= keeps_pages and node.handles > 1
         if node.handles == 1:
             node.has_grown = False  # it may get pages without a READ
             version = version_of(status)

@@ -36,7 +36,7 @@ def refresh(node: Inode, drop_pages: Callable[[int], bytes], *, will_ask: bool =
     `will_ask`: the kernel asks for the size before the next read. A mapping does not, so the pages are left to a
     new size only if the job follows the file with read(2).
     """
-    status = _status(node)
+    status, node.has_old_pages = _status(node), False
     if status is not None and node.emptied_at == version_of(status):
         return b""
     has_grown = node.has_grown or (status is not None and 0 <= node.size_bytes < status.st_size)
@@ -50,18 +50,22 @@ def refresh(node: Inode, drop_pages: Callable[[int], bytes], *, will_ask: bool =
     return messages
 
 
-def note_size(node: Inode, size_bytes: int) -> None:
-    """A reply has this size of a regular file, or 0 for any other."""
+def note_contents(node: Inode, size_bytes: int, mtime_ns: int) -> None:
+    """A reply has this mtime, and this size of a regular file, or 0 for any other."""
+    is_overwritten = size_bytes == node.size_bytes and node.mtime_ns not in (None, mtime_ns)
+    if node.handles and (is_overwritten or size_bytes < node.size_bytes):
+        node.is_overwritten = True
+        node.has_old_pages |= not node.emptied_at
     if node.size_bytes in (-1, size_bytes):
         node.unsure_replies = max(0, node.unsure_replies - 1)
     else:
         node.unsure_replies, node.has_grown = _UNSURE_REPLIES, size_bytes > node.size_bytes
         node.growths, node.has_shrunk = node.growths + node.has_grown, not node.has_grown
-    node.size_bytes = size_bytes
+    node.size_bytes, node.mtime_ns = size_bytes, mtime_ns
 
 
 def note_rights(node: Inode, rights: tuple[int, ...]) -> None:
-    """A reply has this mode, uid and gid. Call this after `note_size`."""
+    """A reply has this mode, uid and gid. Call this after `note_contents`."""
     node.unsure_rights = max(0, node.unsure_rights - 1)
     if node.rights not in ((), rights):
         node.unsure_replies = node.unsure_rights = _UNSURE_REPLIES
@@ -71,13 +75,17 @@ def note_rights(node: Inode, rights: tuple[int, ...]) -> None:
 def needs_reply(node: Inode, status: os.stat_result) -> bool:
     """Whether the kernel may lack a change of a file, which is now as in `status`, that only a reply can give it."""
     has_other_rights = node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
-    is_unsure = node.unsure_rights > 0 or (node.has_shrunk and node.unsure_replies > 0)
-    return is_unsure or has_other_rights or status.st_size < node.size_bytes
+    return node.unsure_rights > 0 or has_other_rights or is_just_cut(node) or status.st_size < node.size_bytes
+
+
+def is_just_cut(node: Inode) -> bool:
+    """Whether the kernel may yet have to take a smaller size that it has been told."""
+    return node.has_shrunk and node.unsure_replies > 0
 
 
 def note_resize(node: Inode, size_bytes: int) -> None:
-    """The job has changed the size without a write, which its kernel knows."""
-    node.size_bytes = size_bytes
+    """The job has changed the file without a write, and its kernel knows this size."""
+    node.size_bytes, node.mtime_ns = size_bytes, None
 
 
 def note_creation(node: Inode, status: os.stat_result) -> None:
@@ -88,7 +96,7 @@ def note_creation(node: Inode, status: os.stat_result) -> None:
 
 def note_write(node: Inode, offset: int, size_bytes: int) -> None:
     """The job has written to the file. Its kernel drops the attributes by itself, and keeps only whole pages."""
-    node.size_bytes, node.has_grown = max(node.size_bytes, offset + size_bytes), False
+    node.size_bytes, node.has_grown, node.mtime_ns = max(node.size_bytes, offset + size_bytes), False, None
     if node.emptied_at:
         node.emptied_at = _version(_status(node)) if size_bytes < PAGE_BYTES or not node.may_use_pages else ()
 
