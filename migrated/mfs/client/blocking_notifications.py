@@ -10,6 +10,8 @@ import os
 import queue
 import socket
 import threading
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from migrated.linux.procfs import read_stat_line
@@ -31,7 +33,7 @@ class BlockingNotifier:
 
     def __init__(self, fuse_fd: int, after: BlockingNotifier | None = None) -> None:
         self._fuse_fd, self._after = fuse_fd, after
-        self._messages: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        self._messages: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._write_all, daemon=True)
         self.echoes, self._echo_sender = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self.told = self.written = 0
@@ -49,10 +51,14 @@ class BlockingNotifier:
 
     def tell(self, message: memoryview) -> None:
         """Queue a message to be written after all earlier ones. Never blocks."""
+        self.run(partial(self._write, bytes(message)))
+
+    def run(self, step: Callable[[], None]) -> None:
+        """Queue a function, which counts as a message."""
         if self._thread.ident is None:
             self._thread.start()
         self.told += 1
-        self._messages.put(bytes(message))
+        self._messages.put(step)
 
     def end(self) -> None:
         """Stop the thread and wait for it, failing new requests with ENOTCONN meanwhile.
@@ -60,7 +66,7 @@ class BlockingNotifier:
         The caller must already have answered the requests that it has read.
         """
         self.echoes.close()
-        self._messages.put(b"")
+        self._messages.put(None)
         while self._thread.is_alive():
             try:
                 unique = HEADER.unpack(os.read(self._fuse_fd, MAX_REQUEST_BYTES)).unique
@@ -75,15 +81,18 @@ class BlockingNotifier:
         with self._progress:
             self._progress.wait_for(lambda: self.written >= told)
 
+    def _write(self, message: bytes) -> None:
+        with contextlib.suppress(OSError):  # an inode, a name or a request that the kernel has forgotten
+            if REPLY_HEADER.unpack(message)[1:] == (Extension.ECHO, 0):
+                self._echo_sender.send(echo_of(message))
+            else:
+                write_reply(self._fuse_fd, message)
+
     def _write_all(self) -> None:
-        while message := self._messages.get():
+        while step := self._messages.get():
             if self._after is not None:
                 self._after.wait()
-            with contextlib.suppress(OSError):  # an inode, a name or a request that the kernel has forgotten
-                if REPLY_HEADER.unpack(message)[1:] == (Extension.ECHO, 0):
-                    self._echo_sender.send(echo_of(message))
-                else:
-                    write_reply(self._fuse_fd, message)
+            step()
             with self._progress:
                 self.written += 1
                 self._progress.notify_all()

@@ -23,6 +23,7 @@ from migrated.linux.resumable_stream import ResumableStream, Stream, pending
 from migrated.mfs.client.fifo_opens import holds_fifo_open
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.jail_parts import JailParts
+from migrated.mfs.client.new_inodes import COUNTED
 from migrated.mfs.client.order_gate import GATED, PlainGate
 from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.client.uid_swap import write_reply
@@ -119,7 +120,7 @@ class ProxyConnection:
         self._fuse_fd = fuse_fd
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
-        self._gate = gate
+        self._gate, self._inodes = gate, gate.inodes
         self._parts = parts = jail or JailParts()
         self._copies, self._cached, self._roots, self._held = parts.copies, parts.cached, parts.roots, parts.held
         self._out = buffer(BATCH_BYTES)
@@ -224,7 +225,11 @@ class ProxyConnection:
             self._copies.forget(node_id)
         if opcode in _ENDS_COPY and self._cached is not None:
             self._cached.forget(node_id)
+        if opcode in COUNTED and self._inodes is not None:
+            self._inodes.note_request(opcode, unique, node_id, request)
         if answer := self._local_reply(opcode, unique, node_id, request, now):
+            if self._inodes is not None:
+                self._inodes.note_reply(unique, answer)
             pages, report = mode.answered(opcode, node_id, request, now)
             if pages:
                 self._store(pages)
@@ -500,9 +505,11 @@ class ProxyConnection:
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
             self._invalidate(message)
 
-    def _store(self, message: bytes | memoryview) -> None:
-        with contextlib.suppress(OSError):  # the kernel has forgotten the inode
-            os.write(self._fuse_fd, message)
+    def _store(self, message: bytes | memoryview) -> bool:
+        """Returns False if the kernel does not have the inode."""
+        with contextlib.suppress(OSError):
+            return bool(os.write(self._fuse_fd, message))
+        return False
 
     def _invalidate(self, message: memoryview) -> None:
         node_id, offset, _ = _INVAL_INODE.unpack(message)
@@ -511,8 +518,8 @@ class ProxyConnection:
             if self._copies is not None:
                 self._copies.forget(node_id)
             self._gate.drop_pages(message, self._pending, before_next_reply=True)
-        elif offset != ONLY_IN_PROXY:
-            self._store(message)
+        elif offset != ONLY_IN_PROXY and not self._store(message) and self._inodes is not None:
+            self._inodes.note_failure(node_id)
 
     def _forget_attributes(self, node_id: int) -> None:
         self._xattrs.forget(node_id)
@@ -532,6 +539,8 @@ class ProxyConnection:
         opcode, thread = self._pending.pop(unique), self._callers.pop(unique, 0)
         if opcode == Opcode.READ and self._cached is not None:
             message = self._cached.complete(unique, _REPLY.unpack_from(message)[1], message)
+        if self._inodes is not None:
+            self._inodes.note_reply(unique, message)
         header = self._checking.pop(unique, None)
         if self._mode.takes_reply(unique, message, self._received_at):
             return

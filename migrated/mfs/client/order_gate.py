@@ -20,7 +20,8 @@ The notifier and the droppers are threads, since the kernel expires a name only 
 drops a page only under the lock of that page. Each writes its messages in order.
 
 * The dropper drops pages. It never waits for the notifier, since its replies may be what unlocks a directory.
-* The notifier expires names and answers echoes. Each of its messages first waits for the dropper's earlier ones.
+* The notifier expires names, repeats invalidations (see new_inodes) and answers echoes. Each of its messages first
+  waits for the dropper's earlier ones.
 * The compilers' dropper drops the pages of DROP_PAGES. It is apart because it also delays writes, for whose pages the
   dropper may wait.
 
@@ -37,6 +38,7 @@ from migrated.core.file_locks import NONE
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.expiring_names import ExpiringNames
 from migrated.mfs.client.jail_parts import JailParts
+from migrated.mfs.client.new_inodes import NewInodes
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN
 from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES, changes_something
@@ -90,6 +92,8 @@ class PlainGate:
         self.notify = notify
         self.passed: deque[bytes] = deque()
         """The requests that wait no longer, for the connection to take."""
+        self.inodes: NewInodes | None = None
+        """The connection shows it the requests, the replies and the invalidations that fail."""
         self._next_follows_drop = False
 
     def expire_name(self, message: memoryview) -> bool:
@@ -141,6 +145,7 @@ class OrderGate(PlainGate):
         self.echoes = self._notifier.echoes
         """A socket that yields the requests which answer home's echoes."""
         self._names = ExpiringNames(fuse_fd, self._notifier)
+        self.inodes: NewInodes = NewInodes(fuse_fd, self._notifier, self._names.add)
         self._points, self._jobs, self._roots, self._recalls = points, jail.jobs, jail.roots, jail.held
         self._crossed: set[int] = set()
         """The requests for attributes that were at home when the last invalidation of pages arrived."""
@@ -149,6 +154,7 @@ class OrderGate(PlainGate):
     def expire_name(self, message: memoryview) -> bool:
         self.notify(message)
         self._names.add(number_in(message))
+        self.inodes.note_expiry(message)
         return True
 
     def drop_compilers_pages(self, message: memoryview) -> None:
@@ -237,6 +243,7 @@ class OrderGate(PlainGate):
 
     def end(self) -> None:
         """Stop the threads and wait for them. The caller must have answered the requests that it has read."""
+        self.inodes.abandon()
         self._compilers_dropper.end()
         self._dropper.end()
         self._notifier.end()
