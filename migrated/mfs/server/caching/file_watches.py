@@ -1,20 +1,23 @@
-"""inotify watches on the regular files and symbolic links that the host may have cached.
+"""inotify watches on the files, symbolic links and directories that the host may have cached.
 
 The watch on a directory reports only the changes that are made through that directory. It misses one through another
 hard link, through a bind mount of the file, or through a descriptor whose name is gone.
+It also misses the new size and times of a subdirectory. So that is watched here too, until the job enters it.
 The working directory must be /proc/self/fd.
 """
 
 import contextlib
 import os
+import stat
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import ATTRIB, MODIFY
+from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, MODIFY, MOVED
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import version_of
 
 MAX_FILES: Final = 1 << 20
+NAME_EVENTS: Final = CREATE | DELETE | MOVED
 _MASK_CREATE, _DONT_FOLLOW = 0x1000_0000, 0x0200_0000
 
 
@@ -33,8 +36,9 @@ class FileWatches:
         if len(self._nodes) >= MAX_FILES or (place := _place_of(node)) is None:
             return False
         path, follows = place
+        events = NAME_EVENTS | _MASK_CREATE if node.kind == stat.S_IFDIR else self._events
         try:
-            number = fs_syscalls.inotify_add_watch(self._fd, path, self._events | (0 if follows else _DONT_FOLLOW))
+            number = fs_syscalls.inotify_add_watch(self._fd, path, events | (0 if follows else _DONT_FOLLOW))
         except OSError:  # the user may not read it, or has no watches left
             return False
         self._nodes[number], self._watches[node.id] = node, number
@@ -46,6 +50,11 @@ class FileWatches:
     def node_of(self, number: int) -> Inode | None:
         """The file that has this watch."""
         return self._nodes.get(number)
+
+    def hand_over(self, number: int) -> None:
+        """Leave this watch, if it is one of these, to a caller that has widened it."""
+        if (node := self._nodes.pop(number, None)) is not None:
+            del self._watches[node.id]
 
     def forget(self, node_id: int) -> None:
         """Remove the watch of a file, if it has one."""

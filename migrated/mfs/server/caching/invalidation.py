@@ -17,7 +17,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.disks.file_systems import is_changed_elsewhere
-from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
+from migrated.linux.fs_syscalls import ATTRIB, CLOSE_WRITE, CREATE, DIRECTORY_EVENTS, MODIFY
 from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_in_proxy, invalidate_pages, split_messages
@@ -26,7 +26,7 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pa
 from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
 from migrated.mfs.server.caching.data_files import DataFiles, Told
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
-from migrated.mfs.server.caching.file_watches import FileWatches, present_status
+from migrated.mfs.server.caching.file_watches import NAME_EVENTS, FileWatches, present_status
 from migrated.mfs.server.caching.mount_changes import MountChanges
 from migrated.mfs.server.caching.refresh import needs_reply, refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
@@ -157,8 +157,9 @@ class Invalidator:
         return bool(self._watched.get(directory.id)) and directory.id not in self._lacking
 
     def watch_file(self, node: Inode, status: os.stat_result) -> None:
-        """Watch a regular file or a symbolic link before `status` is sent. It can get a further name at any time."""
-        if node.kind in (stat.S_IFREG, stat.S_IFLNK) and not node.is_inherited:
+        """Watch a node before `status` is sent, for the changes that its parent's watch misses (see file_watches)."""
+        is_unentered = node.kind == stat.S_IFDIR and node.parent is not None and node.id not in self._watched
+        if (is_unentered or node.kind in (stat.S_IFREG, stat.S_IFLNK)) and not node.is_inherited:
             if self._files.covers(node, status):
                 self._lacking.discard(node.id)
             else:
@@ -290,7 +291,7 @@ class Invalidator:
                 self._renamed.append((directory, name))
             if mask & MODIFY:
                 self._mark_changed(node_id)
-            if mask & (MOVED | CREATE | DELETE):
+            if mask & NAME_EVENTS:
                 stale.add(directory)
                 if not mask & CREATE:
                     lost.add((directory, name))
@@ -347,9 +348,9 @@ class Invalidator:
             leases.distrust_pages(file.id)
         if mask & MODIFY:
             self._mark_changed(file.id)
-        if not is_own and mask & (ATTRIB | MODIFY):
+        if not is_own and mask & (ATTRIB | MODIFY | NAME_EVENTS):
             self._note_news(file.id)
-        if not is_own and (mask & ATTRIB or (mask & MODIFY and file.id not in self._uncached)):
+        if not is_own and (mask & (ATTRIB | NAME_EVENTS) or (mask & MODIFY and file.id not in self._uncached)):
             stale.add(file.id)
 
     def _note_news(self, node_id: int, directory: int = 0, name: bytes = b"") -> None:
@@ -493,6 +494,7 @@ class Invalidator:
         if directory.fd < 0:
             return
         self._watched[directory.id] = 0
+        self._lacking.discard(directory.id)
         try:
             if is_changed_elsewhere(directory.fd):
                 self._lacking.add(directory.id)
@@ -506,6 +508,7 @@ class Invalidator:
             self._lacking.add(directory.id)
             self._add_invalidations(invalidate_attributes(directory.id))
             return
+        self._files.hand_over(number)
         self._directories[number], self._watched[directory.id] = directory.id, number
         self._note_news(directory.id)
 

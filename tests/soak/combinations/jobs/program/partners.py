@@ -23,6 +23,7 @@ from pathlib import Path
 
 DESCRIPTOR, SECOND_DESCRIPTOR, ROWS = 9, 8, "shared/rows"
 _DROPPED, _QUESTION = Path("shared/dropped"), b"type "
+_BOARD, _BOARD_BYTES = Path("shared/board"), 1 << 18
 _IN_CLOSE_WRITE, _PR_SET_PDEATHSIG = 8, 1
 _EVENT = struct.Struct("=12xI")
 _heard = bytearray()
@@ -104,16 +105,21 @@ def write_to_two_outputs(_: Path, line: bytes) -> None:
         time.sleep(0.05)
 
 
-def open_announced_input() -> None:
-    """A partner sends each line of one pipe back through another, and then makes a file with that name."""
+def _open_dialogue(answer: Callable[[int, int], None]) -> None:
+    """A partner reads questions from one pipe, and answers through another."""
     Path(ROWS).touch()
     _DROPPED.mkdir()
     (questions, asking), (answers, answering) = os.pipe(), os.pipe()
-    _start_partner(functools.partial(_answer_and_announce, answering), questions)
+    _start_partner(functools.partial(answer, answering), questions)
     os.dup2(asking, DESCRIPTOR)
     os.dup2(answers, SECOND_DESCRIPTOR)
     for fd in (asking, answers, answering):
         os.close(fd)
+
+
+def open_announced_input() -> None:
+    """A partner sends each line back, and then makes a file with that name."""
+    _open_dialogue(_answer_and_announce)
 
 
 def _answer_and_announce(answering: int, fd: int) -> None:
@@ -132,6 +138,33 @@ def take_announced_input(_: Path, line: bytes) -> None:
         if not select.select([SECOND_DESCRIPTOR], [], [], 0)[0]:
             _say(f"the announcement of {line!r} has overtaken it")
         rows.write(os.read(SECOND_DESCRIPTOR, len(line)))
+
+
+def open_answers_in_files() -> None:
+    """A partner puts each line at the end of a large file, and makes a name.  It answers with that directory's time."""
+    _BOARD.write_bytes(bytes(_BOARD_BYTES))
+    _open_dialogue(_answer_in_files)
+
+
+def _answer_in_files(answering: int, fd: int) -> None:
+    with open(fd, "rb") as questions, _BOARD.open("r+b") as board:
+        for line in questions:
+            os.pwrite(board.fileno(), line, _BOARD_BYTES - len(line))
+            (_DROPPED / line.decode().strip()).touch()
+            os.write(answering, b"%20d" % _DROPPED.stat().st_mtime_ns)
+
+
+def take_answer_from_files(_: Path, line: bytes) -> None:
+    """It never enters the directory, and reads the file while another thread asks for its attributes."""
+    with open(ROWS, "ab") as rows, _BOARD.open("rb", 0) as board, ThreadPoolExecutor(1) as thread:
+        fcntl.flock(rows, fcntl.LOCK_EX)
+        board.read(), _DROPPED.stat()
+        asking = thread.map(os.fstat, [board.fileno()] * 50)
+        os.write(DESCRIPTOR, line)
+        if int(os.read(SECOND_DESCRIPTOR, 20)) != _DROPPED.stat().st_mtime_ns:
+            _say(f"the directory has an old time after {line!r}")
+        rows.write(os.pread(board.fileno(), len(line), _BOARD_BYTES - len(line)))
+        list(asking)
 
 
 def read_back_in_threads(_: Path, line: bytes) -> None:

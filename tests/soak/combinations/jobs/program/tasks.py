@@ -306,6 +306,9 @@ TASKS = {
     "announced-input": _with_partner(
         partners.take_announced_input, partners.open_announced_input, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
     ),
+    "answer-in-files": _with_partner(
+        partners.take_answer_from_files, partners.open_answers_in_files, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
+    ),
     "growing-file": _with_partner(partners.read_back_in_threads, Path(partners.ROWS).touch),
     "typed-input": _at_terminal(partners.have_typed, partners.DESCRIPTOR),
     "dev-tty": _at_terminal(partners.have_typed_by_name),
