@@ -62,7 +62,7 @@ _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
 """Answered locally: no process waits for these replies, and the kernel ignores their contents."""
 _LOCKS: Final = (Opcode.SETLK, Opcode.SETLKW)
 _RECALLING: Final[dict[int, bytes]] = {
-    Opcode.GETATTR: b"read a file that has just been cut at home",
+    Opcode.GETATTR: b"use a file that has just been cut at home, in several threads or processes at once",
     Opcode.OPEN: b"start the 32-bit program ",
     Opcode.SETLK: b"wait for a database that another process is writing to",
     Opcode.WRITE: b"write more to a common file than its host can pass on in one piece",

@@ -85,7 +85,8 @@ def _follows_drop(node: Inode, asking: ServedFile | None) -> bool:
 def _check_pages(session: ServerSession, node: Inode, caller: int) -> None:
     """Raises NEEDS_HOME if another thread may still be dropping old pages, and this reply must not follow a drop."""
     can_recall = caller and session.can_recall and not (session.is_arriving or session.has_no_opens)
-    if can_recall and node.has_old_pages and node.is_changed_by_others and is_just_cut(node):
+    is_dropping = node.has_old_pages and node.dropping_thread != caller
+    if can_recall and is_dropping and node.is_changed_by_others and is_just_cut(node):
         raise OSError(NEEDS_HOME, "the file has been cut")
 
 

@@ -284,7 +284,7 @@ class ServerSession:
         if self.promised and (promised := self.promised.get((device, ino))):
             size, mtime_ns = max(size, promised[0]), max(mtime_ns, promised[1])
         if (node := self.nodes.with_key((device, ino))) is not None:
-            note_contents(node, size if stat.S_ISREG(mode) else 0, mtime_ns)
+            note_contents(node, size if stat.S_ISREG(mode) else 0, mtime_ns, self.requester)
             note_rights(node, (mode, uid, gid))
             if self.watch is not None:
                 self.watch.awaiting.discard(node.id)

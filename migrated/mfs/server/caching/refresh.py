@@ -50,12 +50,13 @@ def refresh(node: Inode, drop_pages: Callable[[int], bytes], *, will_ask: bool =
     return messages
 
 
-def note_contents(node: Inode, size_bytes: int, mtime_ns: int) -> None:
-    """A reply has this mtime, and this size of a regular file, or 0 for any other."""
+def note_contents(node: Inode, size_bytes: int, mtime_ns: int, thread: int) -> None:
+    """A reply to `thread` has this mtime, and this size of a regular file, or 0 for any other."""
     is_overwritten = size_bytes == node.size_bytes and node.mtime_ns not in (None, mtime_ns)
     if node.handles and (is_overwritten or size_bytes < node.size_bytes):
         node.is_overwritten = True
-        node.has_old_pages |= not node.emptied_at
+        if not (node.has_old_pages or node.emptied_at):
+            node.has_old_pages, node.dropping_thread = True, thread
     if node.size_bytes in (-1, size_bytes):
         node.unsure_replies = max(0, node.unsure_replies - 1)
     else:
