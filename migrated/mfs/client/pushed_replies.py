@@ -7,8 +7,8 @@ lookup, so the proxy sends a FORGET for one that it drops.  `now` is in monotoni
 from typing import Final
 
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, RENAME_IN
-from migrated.mfs.protocol.fuse_wire import FORGETS_MAX, changed_names, forget_once, name_at
+from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD
+from migrated.mfs.protocol.fuse_wire import FORGETS_MAX, changed_slots, forget_once, name_at
 
 _ENTRIES_MAX: Final = 4096
 _Slot = tuple[int, bytes]
@@ -18,8 +18,7 @@ def slots_of(opcode: int, node_id: int, body: memoryview) -> list[_Slot]:
     """The directories and names that a request looks up, makes or removes."""
     if opcode == Opcode.LOOKUP:
         return [(node_id, name_at(body)[0])]
-    target = RENAME_IN.unpack(body).value if opcode in (Opcode.RENAME, Opcode.RENAME2) else node_id
-    return list(zip((node_id, target), changed_names(opcode, body), strict=False))
+    return list(changed_slots(opcode, node_id, body))
 
 
 class PushedReplies:

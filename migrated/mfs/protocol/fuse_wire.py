@@ -173,12 +173,13 @@ def changes_something(opcode: int, body: memoryview) -> bool:
     return opcode not in _READ_ONLY
 
 
-def changed_names(opcode: int, body: memoryview) -> list[bytes]:
-    """The names that a request makes or removes."""
+def changed_slots(opcode: int, node_id: int, body: memoryview) -> tuple[tuple[int, bytes], ...]:
+    """The directories and names that a request makes or removes. Raises WireError."""
     if opcode not in MAKES_OR_REMOVES_NAMES:
-        return []
+        return ()
     offset, count = MAKES_OR_REMOVES_NAMES[opcode]
-    return bytes(body[offset:]).split(b"\0")[:count]
+    directories = (node_id, RENAME_IN.unpack(body).value) if count == 2 else (node_id,)
+    return tuple(zip(directories, bytes(body[offset:]).split(b"\0"), strict=False))
 
 
 def name_at(body: Buffer, offset: int = 0) -> tuple[bytes, int]:

@@ -36,7 +36,7 @@ from migrated.mfs.protocol.fuse_wire import (
     MAKES_OR_REMOVES_NAMES,
     NO_ANSWER,
     REPLY_HEADER_BYTES,
-    changed_names,
+    changed_slots,
     changes_something,
     error_reply,
     invalidate_pages,
@@ -51,6 +51,7 @@ from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.caching.data_files import LISTING
 from migrated.mfs.server.caching.lookup_prefetch import prefetch_directory, prefetch_paths
+from migrated.mfs.server.caching.own_change import NO_CHANGE, OwnChange
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_operations import CompilerOperations
 from migrated.mfs.server.standing.idle_files import IdleFiles
@@ -124,6 +125,8 @@ class ServedConnection:
         """What is sent before `_view`: invalidations, which may not fit there, and the replies before them."""
         self._reply_at = 0
         """Where the reply to the present request begins in `_view`."""
+        self._has_failed = False
+        """Whether the present request has."""
         self._has_revealed = False
         self._has_answered = False
         """Whether `_view` has a reply that can tell of a change at home."""
@@ -201,7 +204,7 @@ class ServedConnection:
         if changes and self.before_change is not None:
             self.before_change()
         session.nodes.trim(len(session.files) + len(session.directories) + (undo.descriptors if undo else 0))
-        self._reply_at = self._used
+        self._reply_at, self._has_failed = self._used, False
         if (changes or opcode in FENCED) and self._is_fenced(header, message, body, changes=changes):
             self._refuse(header, body)
         elif undo is None:
@@ -210,16 +213,18 @@ class ServedConnection:
             self._refuse(header, body)
         if watch is None:
             return
-        own = (header.nodeid, changed_names(opcode, body)) if changes else (0, [])
         if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
-        elif is_ordered:
+            return
+        slots = changed_slots(opcode, header.nodeid, body)
+        own = OwnChange(opcode, header.nodeid, slots) if changes and not self._has_failed else NO_CHANGE
+        if is_ordered:
             about = header.nodeid if opcode in _TELLING_ATTRIBUTES else 0
             name = bytes(body[:-1]) if opcode == Opcode.LOOKUP else LISTING if opcode in _LISTINGS else None
-            self._put_before_reply(watch.before_reply(about, *own, (header.nodeid, name)))
+            self._put_before_reply(watch.before_reply(about, own, (header.nodeid, name), is_name=bool(slots)))
             self._has_revealed = False
         elif changes:
-            watch.poll(*own)
+            watch.poll(own)
             self._has_revealed = False
         if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
             watch.record(node)
@@ -345,6 +350,7 @@ class ServedConnection:
         return True
 
     def _fail(self, header: Header, error: int, detail: bytes = b"") -> None:
+        self._has_failed = True
         if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:
             start = self._used + REPLY_HEADER_BYTES
             self._view[start : start + len(detail)] = detail

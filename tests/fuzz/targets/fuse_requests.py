@@ -19,7 +19,7 @@ def run(data: bytes) -> bool:
     try:
         header, body = HEADER.unpack(data), memoryview(data)[fuse_wire.HEADER_BYTES :]
         fuse_wire.changes_something(header.opcode, body)
-        fuse_wire.changed_names(header.opcode, body)
+        fuse_wire.changed_slots(header.opcode, header.nodeid, body)
         crosses_branches(header.opcode, header.nodeid, body)
         if header.opcode == Opcode.INIT:
             fuse_init.offered_extensions(body)

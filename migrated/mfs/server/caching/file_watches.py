@@ -12,12 +12,12 @@ import stat
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, MODIFY, MOVED
+from migrated.linux.fs_syscalls import ATTRIB, MODIFY
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.caching.attr_leases import version_of
+from migrated.mfs.server.caching.own_change import NAME_EVENTS
 
 MAX_FILES: Final = 1 << 20
-NAME_EVENTS: Final = CREATE | DELETE | MOVED
 _MASK_CREATE, _DONT_FOLLOW = 0x1000_0000, 0x0200_0000
 
 

@@ -12,7 +12,7 @@ import os
 import stat
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.linux import fs_syscalls
@@ -26,9 +26,10 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pa
 from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
 from migrated.mfs.server.caching.data_files import DataFiles, Told
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
-from migrated.mfs.server.caching.file_watches import NAME_EVENTS, FileWatches, present_status
+from migrated.mfs.server.caching.file_watches import FileWatches, present_status
 from migrated.mfs.server.caching.mount_changes import MountChanges
-from migrated.mfs.server.caching.refresh import needs_reply, refresh
+from migrated.mfs.server.caching.own_change import NAME_EVENTS, NO_CHANGE, OwnChange
+from migrated.mfs.server.caching.refresh import differs_from_reply, needs_reply, refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
 from migrated.mfs.server.standing.mapped_files import SearchingOrder
@@ -197,10 +198,16 @@ class Invalidator:
             self._prefetched[node.parent.id, node.name] = node.id
             self._prefetched_until = time.monotonic() + held_s + self._cache_s
 
-    def renamed(self, old: Slot, new: Slot) -> None:
-        """Record that the guest has renamed or exchanged two names, which its kernel has done in its cache too."""
+    def renamed(self, old: Slot, new: Slot, *, is_exchange: bool) -> None:
+        """Record that the guest has renamed or exchanged two names, which its kernel will do in its cache too.
+
+        If a process at home has just replaced one, the kernel moves the wrong file to the other name.
+        """
         for slot, node_id in ((new, self._node_of(*old)), (old, self._node_of(*new))):
             self._sent[slot] = node_id or MISSING
+            node = self._attr_leases.nodes.known(node_id or MISSING) if slot == new or is_exchange else None
+            if node is not None and self._attr_leases.nodes.status_at(*slot, node) is None:
+                self._add_invalidations(self._attr_leases.expiry.message(*slot, node.id))
 
     def writes(self, node_id: int) -> None:
         """Record that the guest has written to this file.
@@ -247,14 +254,12 @@ class Invalidator:
         self._uncached.add(node_id)
         self.poll()
 
-    def poll(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
-        """Turn pending inotify events into invalidations.
-
-        Events for the node `changed` and for `names` are skipped, since the guest has just caused them.
-        """
+    def poll(self, own: OwnChange = NO_CHANGE) -> None:
+        """Turn pending inotify events into invalidations, except those that the guest has just caused by `own`."""
         self._rotate()
         known, is_amended, is_displaced = len(self._invalidations), False, False
         stale: set[int] = set()
+        touched: set[int] = set()
         lost: set[tuple[int, bytes]] = set()
         if self.order is not None:
             self.order.takes_events()
@@ -263,7 +268,9 @@ class Invalidator:
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
             if (file := self._files.node_of(number)) is not None:
-                self._handle_file_event(file, mask, stale, is_own=file.id == changed or file.name in names)
+                self._handle_file_event(file, mask, stale, is_own=(is_own := own.concerns(file, mask)))
+                if is_own:
+                    touched.add(file.id)
                 continue
             if directory is None or mask & _IGNORED:
                 self._handle_other_event(number, stale)
@@ -271,12 +278,12 @@ class Invalidator:
                 if directory is not None and self._standing and (node_id := self._node_of(directory, name)):
                     self._standing.distrust_pages(node_id)
                 continue
+            node_id = None if directory is None else self._node_of(directory, name)
+            is_own = directory is not None and own.takes((directory, name), node_id, mask)
             if self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name):
-                is_amended |= directory != changed or name not in names
+                is_amended |= not (is_own and mask & NAME_EVENTS)
             if directory is None:
                 continue
-            node_id = self._node_of(directory, name)
-            is_own = node_id == changed or name in names
             if self._standing is not None:
                 self._standing.changed_in(directory, name, is_invalidated=not is_own)
             if not name:
@@ -285,6 +292,8 @@ class Invalidator:
                 self._mark_changed(opened.id)
             if is_own:
                 self._mark_changed(node_id)  # a process at home may have changed it too
+                if node_id is not None and not mask & NAME_EVENTS:
+                    touched.add(node_id)
                 continue
             self._note_news(node_id or MISSING, directory, name)
             if mask & _RENAMED == _RENAMED:
@@ -303,7 +312,7 @@ class Invalidator:
                         is_displaced = True
             elif node_id is not None and (mask & ATTRIB or node_id not in self._uncached):
                 stale.add(node_id)
-        for node_id in stale:
+        for node_id in stale.union(filter(self._is_changed_since_reply, touched - self._uncached)):
             self._invalidate(node_id)
         self._written.clear()
         if is_amended and is_displaced:  # the proxy tells of a lost name without asking
@@ -315,6 +324,10 @@ class Invalidator:
             self._tell_renamed(self._standing)
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
+
+    def _is_changed_since_reply(self, node_id: int) -> bool:
+        node = self._attr_leases.nodes.known(node_id)
+        return node is not None and (status := present_status(node)) is not None and differs_from_reply(node, status)
 
     def _invalidate(self, node_id: int) -> None:
         """Invalidate a node's attributes. In a kernel that has none, that could only hide a reply (see refresh)."""
@@ -422,15 +435,15 @@ class Invalidator:
         self._refresh(filter(None, {locked, *self._take_changed(), *stored_to}), invalidate_pages)
         return self.take() + invalidate_pages(MISSING)
 
-    def before_reply(self, about: int, changed: int, names: Collection[bytes], told: Told) -> bytes:
+    def before_reply(self, about: int, own: OwnChange, told: Told, *, is_name: bool) -> bytes:
         """Return the invalidations to send before any other reply, since each can tell a job of a change at home.
 
-        `changed` and `names` are as for `poll`. A changed name may be a lock file, so pages are dropped as in `gained`.
+        `is_name`: the request makes or removes a name. That may be a lock file, so pages are dropped as in `gained`.
         The attributes of the node that the reply is `about` are invalidated after it, or the kernel would ignore them.
         If others have changed what the reply has `told` of, that may announce a store to a mapping.
         """
-        self.poll(changed, names)
-        if names:
+        self.poll(own)
+        if is_name:
             self._refresh(self._take_changed(), stale_pages)
         if self.data_files is not None and self.data_files.is_news(*told):
             self._refresh_stored(but=told[0])  # its new time makes the kernel drop its own pages

@@ -79,6 +79,12 @@ def needs_reply(node: Inode, status: os.stat_result) -> bool:
     return node.unsure_rights > 0 or has_other_rights or is_just_cut(node) or status.st_size < node.size_bytes
 
 
+def differs_from_reply(node: Inode, status: os.stat_result) -> bool:
+    """Whether a file, which is now as in `status`, has been written or given new rights since the last reply."""
+    is_written = node.mtime_ns not in (None, status.st_mtime_ns)
+    return is_written or node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
+
+
 def is_just_cut(node: Inode) -> bool:
     """Whether the kernel may yet have to take a smaller size that it has been told."""
     return node.has_shrunk and node.unsure_replies > 0

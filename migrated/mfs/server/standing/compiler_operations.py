@@ -21,14 +21,13 @@ from migrated.mfs.protocol.fuse_structs import (
     LINK_IN,
     OPEN_OUT,
     RELEASE_IN,
-    RENAME_IN,
     Header,
     WireError,
 )
 from migrated.mfs.protocol.fuse_wire import (
     ENTRY_BYTES,
     MAKES_OR_REMOVES_NAMES,
-    changed_names,
+    changed_slots,
     changes_something,
     forgets,
     name_at,
@@ -51,7 +50,6 @@ _WITH_ATTRIBUTES: Final = (Opcode.GETATTR, Opcode.STATX, Opcode.SETATTR)
 _ON_DIRECTORY: Final = (Opcode.READDIR, Opcode.FSYNCDIR)
 _WRITING: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE})
 _READING: Final = frozenset({Opcode.READ, Opcode.LSEEK, Opcode.FSYNC, Opcode.GETLK, Opcode.SETLK, Opcode.SETLKW})
-_RENAMES: Final = (Opcode.RENAME, Opcode.RENAME2)
 
 
 class CompilerOperations:
@@ -146,8 +144,7 @@ class CompilerOperations:
         if header.opcode in MAKES_OR_REMOVES_NAMES:
             self.pushes.changes(header.nodeid)
         changed = LINK_IN.unpack(body).value if header.opcode == Opcode.LINK else header.nodeid
-        target = RENAME_IN.unpack(body).value if header.opcode in _RENAMES else header.nodeid
-        named = map(self._node_at, (header.nodeid, target), changed_names(header.opcode, body), strict=False)
+        named = (self._node_at(*slot) for slot in changed_slots(header.opcode, header.nodeid, body))
         for node in filter(None, (self._session.nodes.known(changed), *named)):
             self._caching.changes(node)
 

@@ -18,6 +18,7 @@ from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, OPEN_OUT
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.caching import attr_leases, dir_lease_grant
+from migrated.mfs.server.caching.own_change import OwnChange
 from tests.support.mfs_ends import Ends
 from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab, mounted
 
@@ -155,7 +156,7 @@ def test_shim_messages_wait_for_an_amendment(run: Run, by_the_guest_elsewhere: b
         inner = ends.look_up("inner").node
         (HOME / "new").touch()
         if by_the_guest_elsewhere:
-            ends.session.watch.poll(inner, [b"new"])
+            ends.session.watch.poll(OwnChange(Opcode.CREATE, inner, ((inner, b"new"),)))
         else:
             ends.session.watch.poll()
         order.server_pid = os.getpid()

@@ -1,6 +1,7 @@
-"""Home changes a file just as it has answered the job's first lookup of that file.
+"""A process at home changes a file in the moment in which home answers the job's request about that file.
 
-The invalidation can then reach the host's kernel before the job has run again and made an inode of the reply.
+The invalidation can then reach the host's kernel before that has made an inode of the reply.  And the file server can
+take the change for the job's own.
 """
 
 # ruff: noqa: F811 - the fixtures are imported
@@ -16,49 +17,61 @@ from tests.support.tiers import slow
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 BOTH = """
 import contextlib, os, random, subprocess, sys, time
-def state(path):
+def run(step):
     with contextlib.suppress(FileNotFoundError):
-        return (status := os.lstat(path)).st_size, status.st_mode, status.st_mtime_ns
-ROUNDS, (*_, make, change, use) = range(1000), sys.argv
+        return eval(step, globals() | {"path": f"{n}/name", "other": f"{n}/other"})
+def state():
+    found = run("os.lstat(path)"), run("os.lstat(other)")
+    return str([one and (one.st_size, one.st_mode, one.st_mtime_ns) for one in found])
+ROUNDS, (*_, make, change, before, use) = range(1000), sys.argv
 """
 CHANGES = f"""{BOTH}
 with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
     for n in ROUNDS:
-        os.mkdir(str(n)), eval(make, {{"os": os, "path": (path := f"{{n}}/name")}})
+        os.mkdir(str(n)), run(make)
         job.stdin.write(b"\\n"), job.stdout.readline()
-        time.sleep(random.random() / 2000), eval(change)
-        job.stdin.write(f"{{state(path)}}\\n".encode())
+        time.sleep(random.random() / 2000), run(change)
+        job.stdout.readline(), job.stdin.write(state().encode() + b"\\n")
     print(job.communicate()[0].decode(), end="")
 """
 LOOKS = f"""{BOTH}
 wrong = []
 for n in ROUNDS:
-    input(), os.stat(str(n)), print(flush=True)
-    path = f"{{n}}/name"
-    eval(use)
-    if input() != str(state(path)):
+    input(), os.stat(str(n)), run(before), print(flush=True)
+    run(use), print(flush=True)
+    if input() != state():
         wrong.append(n)
 print(wrong, {IS_AWAY})
 """
 MAKE_AND_CHANGE = {
-    "append": ("os.mknod(path)", "open(path, 'ab', 0).write(b'x')"),
+    "extend": ("os.mknod(path)", "os.truncate(path, 9)"),
     "remove": ("os.mknod(path)", "os.remove(path)"),
     "replace": ("os.mknod(path), os.mknod(path + '~', 0o400)", "os.rename(path + '~', path)"),
     "rmdir": ("os.mkdir(path)", "os.rmdir(path)"),
     "fill": ("os.mkdir(path)", "os.mknod(path + '/inner')"),
 }
-USES = {"stat": "state(path)", "listing": "os.listdir(str(n))"}
-QUICK = [("moved", "append", "stat"), ("placed", "fill", "listing")]
+BEFORE_AND_USE = {
+    "stat": ("0", "os.lstat(path)"),
+    "listing": ("0", "os.listdir(str(n))"),
+    "chmod": ("os.lstat(path)", "os.chmod(path, 0o700)"),
+    "rename": ("os.lstat(path)", "os.rename(path, other)"),
+}
+QUICK = [
+    ("moved", "extend", "stat"),
+    ("placed", "fill", "listing"),
+    ("moved", "remove", "chmod"),
+    ("placed", "replace", "rename"),
+]
 
 
 @pytest.mark.parametrize(
     ("how", "change", "use"),
     [
         case if case in QUICK else slow(*case)
-        for case in ((how, change, use) for how in LAUNCHERS for change in MAKE_AND_CHANGE for use in USES)
+        for case in ((how, change, use) for how in LAUNCHERS for change in MAKE_AND_CHANGE for use in BEFORE_AND_USE)
     ],
 )
 def test_the_job_sees_the_change_once_it_is_announced(home: Node, how: str, change: str, use: str) -> None:
-    job = [*LAUNCHERS[how], PYTHON, "-c", LOOKS, *MAKE_AND_CHANGE[change], USES[use]]
+    job = [*LAUNCHERS[how], PYTHON, "-c", LOOKS, *MAKE_AND_CHANGE[change], *BEFORE_AND_USE[use]]
     ended = home.run(["nomig", PYTHON, "-c", CHANGES, *job], user=USER, directory=new_directory(home, "/tmp"))
     assert ended.stdout == "[] True\n"
