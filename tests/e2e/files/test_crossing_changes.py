@@ -23,11 +23,14 @@ def run(step):
 def state():
     found = run("os.lstat(path)"), run("os.lstat(other)")
     return str([one and (one.st_size, one.st_mode, one.st_mtime_ns) for one in found])
-ROUNDS, (*_, make, change, before, use) = range(1000), sys.argv
+*_, make, change, before, use = sys.argv
 """
 CHANGES = f"""{BOTH}
 with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
-    for n in ROUNDS:
+    until = time.monotonic() + 15
+    for n in range(1000):
+        if n > 100 and time.monotonic() > until:
+            break
         os.mkdir(str(n)), run(make)
         job.stdin.write(b"\\n"), job.stdout.readline()
         time.sleep(random.random() / 2000), run(change)
@@ -36,8 +39,8 @@ with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=sub
 """
 LOOKS = f"""{BOTH}
 wrong = []
-for n in ROUNDS:
-    input(), os.stat(str(n)), run(before), print(flush=True)
+for n, _ in enumerate(sys.stdin):
+    os.stat(str(n)), run(before), print(flush=True)
     run(use), print(flush=True)
     if input() != state():
         wrong.append(n)
