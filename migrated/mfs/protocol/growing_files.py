@@ -7,12 +7,12 @@ as an invalidation, a removal or a listing.  But it always takes a greater size 
 So the file server counts how often others have made an open file grow.  It puts that count and the file's last byte
 into an unused field of its replies.  For a new count, the proxy first drops the pages and stores that byte.
 
-The kernel shows new attributes to all threads before it has dropped the old pages.  So each reply with that field waits
-for the proxy's drops, and no reply to another request lets the kernel cache the attributes of such a file.  The same
-holds for a file that others have only overwritten.  Its count is 0, and the file server asks for the drop.
-
 Another thread's write could be undone by that byte, and the kernel takes even an outdated size from the reply to its
 SETATTR or LINK.  So a job is recalled if such a change comes close to the read of a new size.
+
+The kernel shows new attributes to all threads before it has dropped the old pages.  So each reply with the count waits
+for the proxy's drops, and no reply to another request lets the kernel cache the attributes of such a file.  The same
+holds for a file that others have only overwritten.  Its count is 0, and the file server asks for the drop.
 """
 
 import struct

@@ -126,7 +126,7 @@ class ServedConnection:
         self._reply_at = 0
         """Where the reply to the present request begins in `_view`."""
         self._has_failed = False
-        """Whether the present request has."""
+        """Whether the present request has failed."""
         self._has_revealed = False
         self._has_answered = False
         """Whether `_view` has a reply that can tell of a change at home."""

@@ -18,7 +18,7 @@ from migrated.mfs.server.caching.lookup_prefetch import prefetch_target
 from migrated.mfs.server.directory_notices import DIRECTORY
 from migrated.mfs.server.session import FuseOperation, ServerSession, checked_name
 
-_EXCHANGE: Final = 2
+_RENAME_EXCHANGE: Final = 2
 
 
 def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
@@ -158,7 +158,7 @@ def _rename(session: ServerSession, source: int, target: int, flags: int, names:
     if flags:  # the names may have been exchanged
         nodes.renamed(old_dir, old)
     if session.watch is not None:
-        session.watch.renamed((old_dir.id, old), (new_dir.id, new), is_exchange=bool(flags & _EXCHANGE))
+        session.watch.renamed((old_dir.id, old), (new_dir.id, new), is_exchange=bool(flags & _RENAME_EXCHANGE))
     session.attr_leases.renamed((old_dir.id, old), (new_dir.id, new), time.monotonic())
     return b""
 

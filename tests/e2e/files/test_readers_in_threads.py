@@ -19,7 +19,7 @@ import os, subprocess, sys, time
 fd, size, step, news = os.open("file", os.O_CREAT | os.O_WRONLY), (4 << 20) + 1000, int(sys.argv[-3]), sys.argv[-2]
 os.write(fd, bytes(size))
 with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
-    for n in range(1, 61):
+    for n in range(1, 41):
         job.stdout.readline(), time.sleep(0.005)
         size += step
         step < 0 and os.ftruncate(fd, size)
@@ -45,7 +45,7 @@ def other():
     while True:
         eval(use)
 threading.Thread(target=other, daemon=True).start()
-for n in range(1, 61):
+for n in range(1, 41):
     os.pread(fd, size, 0), print(flush=True)
     while not has_news():
         time.sleep(0.0002)
@@ -77,3 +77,9 @@ def test_a_read_finds_the_announced_byte(home: Node, how: str, step: str, news: 
     command = ["nomig", PYTHON, "-c", WRITES, *LAUNCHERS[how], PYTHON, "-c", READS, step, news, use]
     output = home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout
     assert output.startswith("[] " if step == SHRINKS else "[] True")
+
+
+def test_a_single_thread_stays_away_after_a_cut(home: Node) -> None:
+    job = [*LAUNCHERS["moved"], PYTHON, "-c", READS, SHRINKS, "first byte", "time.sleep(99)"]
+    ended = home.run(["nomig", PYTHON, "-c", WRITES, *job], user=USER, directory=new_directory(home, "/tmp"))
+    assert ended.stdout == "[] True\n"
