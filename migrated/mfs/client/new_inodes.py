@@ -26,7 +26,6 @@ from migrated.mfs.protocol.fuse_wire import (
     forgets,
     invalidate_attributes,
     invalidate_name,
-    invalidated_name,
 )
 from migrated.mfs.protocol.invalidation_order import number_in
 from omprotocol.timeouts import scaled
@@ -86,10 +85,9 @@ class NewInodes:
             self._early.clear()
         self._names.clear()
 
-    def note_expiry(self, message: memoryview) -> None:
-        """See an INVAL_ENTRY.  Without FUSE_EXPIRE_ONLY a repetition would do harm, and the kernel needs none."""
-        if message == invalidate_name(*(slot := invalidated_name(message))):
-            self._names.append(slot)
+    def note_expiry(self, slot: tuple[int, bytes]) -> None:
+        """The notifier has just been told to expire this name, in a way that may be repeated."""
+        self._names.append(slot)
 
     def note_failure(self, node_id: int) -> None:
         """The kernel has not found this inode for an invalidation."""

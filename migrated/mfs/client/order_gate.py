@@ -29,6 +29,7 @@ drops a page only under the lock of that page. Each writes its messages in order
 """
 
 import logging
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -41,7 +42,14 @@ from migrated.mfs.client.jail_parts import JailParts
 from migrated.mfs.client.new_inodes import NewInodes
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import HEADER, LOCK_IN
-from migrated.mfs.protocol.fuse_wire import ASKS_ATTRIBUTES, HEADER_BYTES, MAKES_OR_REMOVES_NAMES, changes_something
+from migrated.mfs.protocol.fuse_wire import (
+    ASKS_ATTRIBUTES,
+    HEADER_BYTES,
+    MAKES_OR_REMOVES_NAMES,
+    changes_something,
+    invalidate_name,
+    invalidated_name,
+)
 from migrated.mfs.protocol.invalidation_order import number_in
 from migrated.mfs.protocol.local_close import LocalClose
 from migrated.mfs.protocol.sync_points import SyncPoints
@@ -65,7 +73,7 @@ _CHANGES: Final = frozenset(
 _TELL_OF_NAMES: Final = frozenset(
     {*MAKES_OR_REMOVES_NAMES, Opcode.LOOKUP, Opcode.OPENDIR, Opcode.READDIR, Opcode.READDIRPLUS}
 )
-GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, *_CHANGES, Opcode.FLUSH})
+GATED: Final = frozenset({*ASKS_ATTRIBUTES, *_LOCKS, *MAKES_OR_REMOVES_NAMES, *_CHANGES, Opcode.FLUSH, Opcode.LOOKUP})
 """The opcodes of the requests that `holds_request` must see."""
 _Write = Callable[[memoryview], None]
 
@@ -154,7 +162,10 @@ class OrderGate(PlainGate):
     def expire_name(self, message: memoryview) -> bool:
         self.notify(message)
         self._names.add(number_in(message))
-        self.inodes.note_expiry(message)
+        # Without FUSE_EXPIRE_ONLY a repetition could do harm, and the kernel needs none.
+        if message == invalidate_name(*(slot := invalidated_name(message))):
+            self._names.note_expiry(slot, time.monotonic())
+            self.inodes.note_expiry(slot)
         return True
 
     def drop_compilers_pages(self, message: memoryview) -> None:
@@ -168,7 +179,11 @@ class OrderGate(PlainGate):
         return is_busy
 
     def holds_request(self, opcode: int, node_id: int, request: memoryview, now: float, closes: LocalClose) -> bool:
+        if opcode == Opcode.LOOKUP:
+            self._names.note_lookup(node_id, bytes(request[HEADER_BYTES:-1]), HEADER.unpack(request).pid, now)
+            return False
         if opcode in ASKS_ATTRIBUTES:
+            self._names.repeat(node_id, HEADER.unpack(request).pid, now)
             return node_id in self._names and self._holds_for_names(node_id, request, now)
         if self._points is None or (opcode == Opcode.FLUSH and not closes.may_be_locked(request)):
             return False
@@ -190,7 +205,7 @@ class OrderGate(PlainGate):
         follows_drop = opcode in _TELL_OF_NAMES or unique in self._crossed
         self._crossed.discard(unique)
         write = self._writer(self._dropper.tell if follows_drop and self._dropper.is_busy else write)
-        if opcode == Opcode.LOOKUP and (found := number_in(reply)) in self._names:
+        if opcode == Opcode.LOOKUP and self._names.must_be_asked(found := number_in(reply)):
             self._names.distrust(found)
         write(reply)
 

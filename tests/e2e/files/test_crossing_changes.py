@@ -1,7 +1,7 @@
 """A process at home changes a file in the moment in which home answers the job's request about that file.
 
-The invalidation can then reach the host's kernel before that has made an inode of the reply.  And the file server can
-take the change for the job's own.
+The invalidation can then reach the host's kernel before that has taken the reply.  And the file server can take the
+change for the job's own.
 """
 
 # ruff: noqa: F811 - the fixtures are imported
@@ -46,6 +46,29 @@ for n, _ in enumerate(sys.stdin):
         wrong.append(n)
 print(wrong, {IS_AWAY})
 """
+REMOVES = """
+import os, random, subprocess, sys, time
+with subprocess.Popen(sys.argv[1:], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
+    for batch in range(8):
+        for name in (names := [f"{batch}.{n}" for n in range(100)]):
+            os.mkdir(name)
+        job.stdin.write(" ".join(names).encode() + b"\\n"), job.stdout.readline()
+        for name in names:
+            job.stdin.write(b"\\n"), job.stdout.readline()
+            time.sleep(random.random() / 2000), os.rmdir(name), job.stdin.write(b"\\n")
+    print(job.communicate()[0].decode(), end="")
+"""
+RENEWS = f"""
+import os, sys, time
+wrong = []
+for names in map(str.split, sys.stdin):
+    list(map(os.stat, names)), time.sleep(1.1), print(flush=True)  # now each name needs a new lookup
+    for name in names:
+        input(), print(flush=True), os.path.exists(name), input()
+        if os.path.exists(name):
+            wrong.append(name)
+print(wrong, {IS_AWAY})
+"""
 MAKE_AND_CHANGE = {
     "extend": ("os.mknod(path)", "os.truncate(path, 9)"),
     "remove": ("os.mknod(path)", "os.remove(path)"),
@@ -78,3 +101,9 @@ def test_the_job_sees_the_change_once_it_is_announced(home: Node, how: str, chan
     job = [*LAUNCHERS[how], PYTHON, "-c", LOOKS, *MAKE_AND_CHANGE[change], *BEFORE_AND_USE[use]]
     ended = home.run(["nomig", PYTHON, "-c", CHANGES, *job], user=USER, directory=new_directory(home, "/tmp"))
     assert ended.stdout == "[] True\n"
+
+
+@pytest.mark.parametrize("how", ["moved", slow("placed")])
+def test_so_does_a_job_whose_kernel_renews_the_name(home: Node, how: str) -> None:
+    command = ["nomig", PYTHON, "-c", REMOVES, *LAUNCHERS[how], PYTHON, "-c", RENEWS]
+    assert home.run(command, user=USER, directory=new_directory(home, "/tmp")).stdout == "[] True\n"
