@@ -75,14 +75,17 @@ def note_rights(node: Inode, rights: tuple[int, ...]) -> None:
 
 def needs_reply(node: Inode, status: os.stat_result) -> bool:
     """Whether the kernel may lack a change of a file, which is now as in `status`, that only a reply can give it."""
-    has_other_rights = node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
-    return node.unsure_rights > 0 or has_other_rights or is_just_cut(node) or status.st_size < node.size_bytes
+    is_unsure = node.unsure_rights > 0 or is_just_cut(node)
+    return is_unsure or _has_other_rights(node, status) or status.st_size < node.size_bytes
 
 
 def differs_from_reply(node: Inode, status: os.stat_result) -> bool:
     """Whether a file, which is now as in `status`, has been written or given new rights since the last reply."""
-    is_written = node.mtime_ns not in (None, status.st_mtime_ns)
-    return is_written or node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
+    return node.mtime_ns not in (None, status.st_mtime_ns) or _has_other_rights(node, status)
+
+
+def _has_other_rights(node: Inode, status: os.stat_result) -> bool:
+    return node.rights not in ((), (status.st_mode, status.st_uid, status.st_gid))
 
 
 def is_just_cut(node: Inode) -> bool:
