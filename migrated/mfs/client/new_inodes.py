@@ -8,7 +8,6 @@ ENOENT also comes for an inode that the kernel has forgotten or was never given.
 """
 
 import contextlib
-import logging
 import os
 import struct
 import time
@@ -28,9 +27,7 @@ from migrated.mfs.protocol.fuse_wire import (
     invalidate_name,
 )
 from migrated.mfs.protocol.invalidation_order import number_in
-from omprotocol.timeouts import scaled
 
-_log = logging.getLogger(__name__)
 COUNTED: Final = frozenset(
     {
         Opcode.LOOKUP, Opcode.READDIRPLUS, Opcode.CREATE, Opcode.TMPFILE, Opcode.MKDIR, Opcode.MKNOD, Opcode.SYMLINK,
@@ -40,7 +37,6 @@ COUNTED: Final = frozenset(
 """The opcodes of the requests that `NewInodes.note_request` must see."""
 _LISTED: Final = struct.Struct(f"=Q{ENTRY_BYTES + 8}xI4x")
 """An entry of READDIRPLUS up to its name: the node id, and the length of the name."""
-_PATIENCE_S: Final = scaled(10.0)
 _POLL_S: Final = 0.0002
 
 
@@ -124,12 +120,8 @@ class NewInodes:
         return node_id not in self._missed
 
     def _wait_for(self, node_id: int) -> None:
-        """In the notifier's thread."""
-        until_s = time.monotonic() + _PATIENCE_S
+        """In the notifier's thread.  This ends when the caller runs, since it makes the inode or sends a FORGET."""
         while node_id in self._missed and not self._retry(node_id):
-            if time.monotonic() >= until_s:
-                _log.warning("mfs.order_timed_out", extra={"waited_for": "a new inode"})
-                self._missed.discard(node_id)
             time.sleep(_POLL_S)
 
 
