@@ -50,7 +50,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     """Connect to the guest shim.  Raises MosixError, such as PeerRefused; nothing stays open then."""
     _check_inotify(home.pid)
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
-    invalidations = SearchingOrder(ServerConfig().cache_s, mapped := PausingSearch())
+    invalidations = SearchingOrder(mapped := PausingSearch())
     try:
         link = await connect(destination.address, ports.control, home.identity, destination.node, hello, invalidations)
     except BaseException:

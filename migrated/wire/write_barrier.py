@@ -3,13 +3,13 @@
 A process that learns through a pipe, signal or socket that a file was written must find the new data, and the file
 closed.  That holds at home (`migrated.mfs.protocol.request_order`), and on the host despite the kernel's caches
 (`migrated.mfs.protocol.invalidation_order`).
+
+A message has no time-out.  It waits until the other node answers, the MFS process exits or the link is given up.
 """
 
 import asyncio
 import contextlib
-import math
 import os
-import time
 from collections import deque
 from collections.abc import Callable
 
@@ -24,8 +24,7 @@ class WriteBarrier:
     def __init__(self, order: Order, write: Callable[[bytes], None]) -> None:
         self._order = order
         self._write = write
-        self._waiting: deque[tuple[int, float, bytes]] = deque()
-        self._timer: asyncio.TimerHandle | None = None
+        self._waiting: deque[tuple[int, bytes]] = deque()
         self._is_over = False
         self.waiting_bytes = 0
 
@@ -42,10 +41,8 @@ class WriteBarrier:
                 self._write(frame)
                 return
             asyncio.get_running_loop().add_reader(self._order.changed, self._flush)
-        self._waiting.append((self._order.begun, time.monotonic() + self._order.patience_s, frame))
+        self._waiting.append((self._order.begun, frame))
         self.waiting_bytes += len(frame)
-        if len(self._waiting) == 1:
-            self._set_timer()
 
     def close(self) -> None:
         """Discard the frames that are held back."""
@@ -54,16 +51,12 @@ class WriteBarrier:
         self._waiting.clear()
         self.waiting_bytes = 0
         self._is_over = True
-        self._set_timer()
 
     async def passed(self, is_link_closed: Callable[[], bool] = lambda: False) -> None:
-        """Wait until the other node has caught up and no frame is held back.
-
-        Invalidations, whose patience is limited, no longer matter once the link is closed.  A guest's writes still do.
-        """
+        """Wait until the other node has caught up and no frame is held back."""
         self._order.poll()
         while self._waiting or self.is_behind:
-            if self._order.patience_s < math.inf and is_link_closed():
+            if self._order.ends_with_link and is_link_closed():
                 return
             if not self._waiting:
                 self._drain_notifications()
@@ -76,19 +69,9 @@ class WriteBarrier:
 
     def _flush(self) -> None:
         self._drain_notifications()
-        while self._waiting:
-            behind, until_s, frame = self._waiting[0]
-            if not self._is_over and self._order.done < behind and time.monotonic() < until_s:
-                break
-            self._waiting.popleft()
+        while self._waiting and (self._is_over or self._waiting[0][0] <= self._order.done):
+            _, frame = self._waiting.popleft()
             self.waiting_bytes -= len(frame)
             self._write(frame)
         if not self._waiting:
             asyncio.get_running_loop().remove_reader(self._order.changed)
-        self._set_timer()
-
-    def _set_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._waiting and (until_s := self._waiting[0][1]) < math.inf:
-            self._timer = asyncio.get_running_loop().call_later(until_s - time.monotonic(), self._flush)

@@ -87,7 +87,7 @@ class Lab:
         at_home, at_guest = _tls_pair(tls) if tls else _pair()
         view = view or Export(root=str(HOME), credentials=credentials)
         is_standing = options is not None and options.is_standing
-        self.news = news or (InvalidationOrder(DEADLINE_S) if is_standing else None)
+        self.news = news or (InvalidationOrder() if is_standing else None)
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
         self.server_pid = fork_server(

@@ -49,12 +49,13 @@ def echo_of(message: bytes) -> bytes:
 class InvalidationOrder(Order):
     """Counts the flushes that the home shim has requested, and those that are complete.
 
-    The shim creates this object, forks the file server and sets `server_pid`. `believed_s` is the cache timeout of the
-    host's kernel, and so the longest that a message needs to wait.
+    The shim creates this object, forks the file server and sets `server_pid`.
     """
 
-    def __init__(self, believed_s: float) -> None:
-        super().__init__(patience_s=believed_s)
+    ends_with_link = True
+
+    def __init__(self) -> None:
+        super().__init__()
         self.server_pid = 0
         self.asked = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         """An eventfd that is readable when the shim has requested a flush."""

@@ -5,7 +5,6 @@ write_behind), and at home flushes of invalidations (see invalidation_order).
 """
 
 import contextlib
-import math
 import mmap
 import os
 
@@ -43,13 +42,15 @@ class Counts:
 class Order(Counts):
     """Counters whose progress a shim can wait for. Create them before forking the MFS process.
 
-    `patience_s` is the longest that a message waits. `changed` is a pipe that becomes readable on progress, and reaches
-    EOF when all copies of its write end `tell` are closed.
+    `changed` is a pipe that becomes readable on progress, and reaches EOF when all copies of its write end `tell` are
+    closed.
     """
 
-    def __init__(self, patience_s: float = math.inf) -> None:
+    ends_with_link = False
+    """Whether the outstanding work no longer matters once the link is closed. A guest's writes still do."""
+
+    def __init__(self) -> None:
         super().__init__()
-        self.patience_s = patience_s
         self.changed, self.tell = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
 
     def poll(self) -> None:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
@@ -20,6 +21,21 @@ _WAIT_ALL = 0x40000000
 _RUNNING_S = 0.001
 
 
+class _Helper(NamedTuple):
+    """The helpers with the titles `roles`: their event loops if `is_main`, or else all their other threads."""
+
+    roles: tuple[str, ...]
+    stopped_s: float
+    at_home: bool = False
+    is_main: bool = True
+
+    def pids(self, home: Node, hosts: list[Node]) -> list[int]:
+        return [pid for node in ([home] if self.at_home else hosts) for pid in _helpers(node, self.roles)]
+
+    def stop(self, pids: list[int]) -> list[int]:
+        return [tid for pid in pids for tid in ([pid] if self.is_main else _other_threads(pid)) if _stop(tid)]
+
+
 @contextlib.contextmanager
 def _crossing(home: Node, _hosts: list[Node]) -> Iterator[None]:
     with home.path_of(SWITCH).open("r+b", buffering=0) as switch:
@@ -31,19 +47,15 @@ def _crossing(home: Node, _hosts: list[Node]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _stopping(
-    roles: tuple[str, ...], stopped_s: float, home: Node, hosts: list[Node], *, at_home=False, is_main=True
-) -> Iterator[None]:
-    """Keep stopping the helpers with these titles: their event loops if `is_main`, or else all their other threads."""
-    pids = [pid for node in ([home] if at_home else hosts) for pid in _helpers(node, roles)]
+def _stopping(helper: _Helper, home: Node, hosts: list[Node]) -> Iterator[None]:
+    pids = helper.pids(home, hosts)
     is_over = threading.Event()
 
     def pulse() -> None:
         while not is_over.wait(_RUNNING_S):
-            threads = [tid for pid in pids for tid in ([pid] if is_main else _other_threads(pid)) if _stop(tid)]
-            time.sleep(stopped_s)
-            while threads := [tid for tid in threads if not _resume(tid)]:  # one may wait for another, in the kernel
-                time.sleep(_RUNNING_S)
+            threads = helper.stop(pids)
+            time.sleep(helper.stopped_s)
+            _resume_all(threads)
 
     thread = threading.Thread(target=pulse)
     thread.start()
@@ -52,6 +64,17 @@ def _stopping(
     finally:
         is_over.set()
         thread.join()
+
+
+@contextlib.contextmanager
+def stalled(helper: str, home: Node, hosts: list[Node]) -> Iterator[None]:
+    """Stop one of `HELPERS` without a break."""
+    threads = HELPERS[helper].stop(HELPERS[helper].pids(home, hosts))
+    assert threads
+    try:
+        yield
+    finally:
+        _resume_all(threads)
 
 
 def _helpers(node: Node, roles: tuple[str, ...]) -> Iterator[int]:
@@ -83,13 +106,18 @@ def _resume(tid: int) -> bool:
     return bool(found)
 
 
-DELAYS = {
-    "file server": partial(_stopping, ("files",), 0.005, at_home=True),
-    "crossing checks": _crossing,
-    "home shim": partial(_stopping, ("home", "placer"), 0.02, at_home=True),
-    "FUSE proxy": partial(_stopping, ("files",), 0.005),
-    "invalidations": partial(_stopping, ("files",), 0.03, is_main=False),
-    "guest shim": partial(_stopping, ("guest", "standing"), 0.02),
-    "guest shim's threads": partial(_stopping, ("guest", "standing"), 0.03, is_main=False),
+def _resume_all(threads: list[int]) -> None:
+    while threads := [tid for tid in threads if not _resume(tid)]:  # one may wait for another, in the kernel
+        time.sleep(_RUNNING_S)
+
+
+HELPERS = {
+    "file server": _Helper(("files",), 0.005, at_home=True),
+    "home shim": _Helper(("home", "placer"), 0.02, at_home=True),
+    "FUSE proxy": _Helper(("files",), 0.005),
+    "invalidations": _Helper(("files",), 0.03, is_main=False),
+    "guest shim": _Helper(("guest", "standing"), 0.02),
+    "guest shim's threads": _Helper(("guest", "standing"), 0.03, is_main=False),
 }
+DELAYS = {"crossing checks": _crossing} | {name: partial(_stopping, helper) for name, helper in HELPERS.items()}
 """Each takes the home and the hosts, and returns a context in which the delay lasts."""

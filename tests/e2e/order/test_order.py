@@ -3,14 +3,16 @@
 import os
 import shutil
 import sys
+import time
 
 import pytest
 
 from omlab.node import DAEMON_LOG
-from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, ask, migrate, start
+from tests.e2e.conftest import FIRST_POINTS_ONLY, IS_AWAY, PYTHON, ask, migrate, read_line, start
+from tests.e2e.files.test_changes_at_home import LAUNCHERS
 from tests.e2e.moves.test_c_libraries import built
 from tests.e2e.order import crossing_daemon
-from tests.e2e.order.delays import DELAYS
+from tests.e2e.order.delays import DELAYS, stalled
 from tests.e2e.order.table import PAIRS, PROGRAM, Game, all_games, drawn_games, play, play_on_tour
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
 from tests.support.disks import cover_tmp
@@ -51,6 +53,24 @@ def test_the_next_player_sees_the_last_change(lab, game):
     assert outcome.wrong == []
     away = sum(bool(place.node) for place in PAIRS[game.pair])
     assert len(outcome.recalls) == (away if game.channel == "Value" else 0), outcome.recalls
+
+
+@pytest.mark.parametrize("helper", ["file server", slow("FUSE proxy")])
+@pytest.mark.parametrize("how", ["moved", slow("placed")])
+def test_a_message_waits_however_long_the_invalidations_take(lab, how, helper):
+    home = lab.nodes[1]
+    (directory := home.path_of(f"/tmp/stalled {how} {helper}")).mkdir()
+    (directory / "file").write_text("old")
+    time.sleep(1.1)  # only what has not just changed gets a lease
+    code = f"""import os; os.chdir({directory.name!r}); print("ready", flush=True)
+while True: input(); print(os.stat("file").st_size, {IS_AWAY}, flush=True)"""
+    with start(home, *LAUNCHERS[how], PYTHON, "-c", code, user="om") as job:
+        assert ask(job, "") == "3 True"
+        with stalled(helper, home, [lab.nodes[2]]):
+            (directory / "file").write_text("longer")
+            job.stdin.write(b"\n")
+            time.sleep(2)
+        assert read_line(job) == "6 True"
 
 
 @pytest.mark.parametrize("channel", ["flock", slow("pipe"), slow("semaphore"), slow("mkdir")])

@@ -64,6 +64,6 @@ class MappedForWriting:
 class SearchingOrder(InvalidationOrder):
     """The order of a shim that searches for mappings, and publishes the results in `mapped`."""
 
-    def __init__(self, believed_s: float, mapped: MappedForWriting) -> None:
-        super().__init__(believed_s)
+    def __init__(self, mapped: MappedForWriting) -> None:
+        super().__init__()
         self.mapped = mapped

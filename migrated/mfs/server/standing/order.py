@@ -5,7 +5,6 @@ import socket
 from collections.abc import Iterator
 from typing import Final
 
-from migrated.mfs.server.standing.leases import COMPILER_LEASE_S, LONG_LEASE_S
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 
 _PATH_BYTES: Final = 4096
@@ -14,10 +13,8 @@ _PATH_BYTES: Final = 4096
 class StandingOrder(SearchingOrder):
     """`renames` is readable when `take_renamed` has a path."""
 
-    _LEASE_S = LONG_LEASE_S
-
     def __init__(self, mapped: MappedForWriting) -> None:
-        super().__init__(self._LEASE_S, mapped)
+        super().__init__(mapped)
         self.renames, self._servers_end = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.for_server.add(self._servers_end.fileno())
 
@@ -43,8 +40,6 @@ class CompilerOrder(StandingOrder):
 
     In a build inotify always has events, so each other message would cost the server two wake-ups.
     """
-
-    _LEASE_S = COMPILER_LEASE_S
 
     def poll(self) -> None:
         pass

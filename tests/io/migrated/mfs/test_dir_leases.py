@@ -150,7 +150,7 @@ def test_no_answer_overtakes_a_change(run: Run, for_everybody: bool, change: str
 def test_shim_messages_wait_for_an_amendment(run: Run, by_the_guest_elsewhere: bool) -> None:
     def work() -> None:
         (HOME / "inner").mkdir()
-        ends, order = busy(Ends(HOME)), InvalidationOrder(600.0)
+        ends, order = busy(Ends(HOME)), InvalidationOrder()
         assert ends.session.watch is not None
         ends.session.watch.keep(order)
         inner = ends.look_up("inner").node

@@ -21,7 +21,7 @@ from migrated.mfs.protocol.fuse_wire import message_length
 from migrated.mfs.server import server
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
-from tests.support.mfs_lab import AWAY, DEADLINE_S, HOME, eventually, in_lab, mounted
+from tests.support.mfs_lab import AWAY, HOME, eventually, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 TURNS = int(os.environ.get("OPENMOSIX_STRESS_TURNS", "15"))
@@ -95,7 +95,7 @@ def crossing(request_flush):
 @contextlib.contextmanager
 def disturbed(mode, *, flushes_cross=False):
     """Yields the lab, and a function that waits as a message from home does."""
-    news, one_shim = SearchingOrder(DEADLINE_S, MappedForWriting()), FORK.Lock()
+    news, one_shim = SearchingOrder(MappedForWriting()), FORK.Lock()
 
     def request_flush():
         with one_shim:

@@ -197,17 +197,6 @@ async def test_the_guests_messages_wait_for_its_writes() -> None:
     assert said == [b"before", b"behind 10", b"behind 20", b"after"]
 
 
-async def test_a_silent_file_server_holds_nothing_up_for_long() -> None:
-    order = Order(patience_s=0.01)
-    said: list[bytes] = []
-    behind = WriteBarrier(order, said.append)
-    for word in (b"first", b"second"):
-        order.begins(1)
-        behind.post(word)
-    assert not said
-    await asyncio.wait_for(_until(lambda: said == [b"first", b"second"]), 10)
-
-
 async def _until(holds: Callable[[], bool]) -> None:
     while not holds():
         await asyncio.sleep(0)

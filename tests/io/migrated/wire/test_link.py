@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from migrated.core.compatibility import PROTOCOL
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, connected_pair, dial, serve
 from migrated.wire.framing import pack
@@ -54,7 +55,7 @@ async def test_messages_of_any_size_arrive_before_the_end(links: Pair) -> None:
 @pytest.mark.parametrize("is_home", [True, False])
 async def test_a_closed_link_waits_for_writes_but_not_for_invalidations(is_home: bool) -> None:
     ours, theirs = await connected_pair(IDENTITY, 1)
-    order = Order(patience_s=3600) if is_home else Order()
+    order = InvalidationOrder() if is_home else Order()
     order.begins(1)
     link = Link(ours, HELLO, order)
     waiting = asyncio.create_task(link.caught_up())
@@ -65,7 +66,7 @@ async def test_a_closed_link_waits_for_writes_but_not_for_invalidations(is_home:
     link.close()
     await waiting
     os.close(order.tell)
-    os.close(order.changed)
+    order.close() if is_home else os.close(order.changed)
 
 
 async def test_a_peer_that_does_not_receive_holds_the_sender_back(links: Pair) -> None:
