@@ -1,4 +1,4 @@
-"""Forwards between a socket at home and the new one that a process has got in its place when it returned.
+"""Forwards between a unix socket at home and the new one that a process has got in its place when it returned.
 
 If other processes read the old socket too, the shim takes from it only what the process waits for, as while it was
 away (`read_on_demand`).  File status flags are never changed, since those processes share them.
@@ -15,30 +15,24 @@ from typing import Final
 from migrated.linux.credentials import Credentials, as_sender
 from migrated.linux.poll import until_readable, until_writable
 from migrated.linux.queues import unread_bytes
-from migrated.probe.sockets.state import polled, tcp_state
+from migrated.probe.sockets.state import polled
 from migrated.relay.ancillary import Ancillary
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import peer_of
 from migrated.relay.socket_ends import shut_down
 
 NOBODY: Final = Credentials(65534, 65534)
-_CAN_SEND: Final = (1, 8)  # ESTABLISHED, CLOSE_WAIT
 _CHUNK_BYTES: Final = 65536
 _CONTROL_BYTES: Final = socket.CMSG_SPACE(253 * 4)  # SCM_MAX_FD descriptors
 
 
 async def join_while_held(
-    old: socket.socket,
-    new: socket.socket,
-    given: socket.socket,
-    user: Credentials,
-    holders: Holders,
-    output: bytes = b"",
+    old: socket.socket, new: socket.socket, given: socket.socket, user: Credentials, holders: Holders
 ) -> None:
     """Forward until the `holders` of `given`, the peer of `new`, have closed it.  Owns the three sockets.
 
     Only their shutdown(2) shuts `old` down.  `given` is kept open until then, since its close would look the same.
-    `output` is sent to `old` first.  `user`: that of the process.
+    `user`: that of the process.
     """
     is_only_closed = False
 
@@ -47,9 +41,6 @@ async def join_while_held(
         shut_down(new, socket.SHUT_WR)
 
     async def outward() -> None:
-        with contextlib.suppress(ConnectionError, TimeoutError):
-            if output:
-                await _send(old, output, b"", user)
         await forward(new, old, user)
         shut_down(new, socket.SHUT_RD)
         if not is_only_closed:
@@ -61,10 +52,7 @@ async def join_while_held(
             tasks.create_task(outward())
             await holders.until_gone()
             reading.cancel()
-            if given.family == socket.AF_UNIX:
-                is_only_closed = not polled(new, select.POLLRDHUP) & select.POLLRDHUP
-            else:  # its FIN may wait behind data
-                is_only_closed = tcp_state(given) in _CAN_SEND
+            is_only_closed = not polled(new, select.POLLRDHUP) & select.POLLRDHUP
             given.close()
             if new.type == socket.SOCK_DGRAM:  # it has no end of file otherwise
                 shut_down(new, socket.SHUT_RD)

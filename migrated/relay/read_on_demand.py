@@ -29,6 +29,7 @@ from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
 from migrated.relay.needless_calls import catches_signals, may_abandon_read
 from migrated.relay.reopen import read_nonblocking
 from migrated.relay.socket_ends import SocketSource
+from migrated.relay.messages import InputWanted
 from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
@@ -216,7 +217,7 @@ class SharedInput:
             elif not one.is_filled() and (count := one.wanted_bytes(pids())):
                 del self._waiting[key]
                 request = one.answer(count)
-                if hasattr(request, "is_polling") and hasattr(request, "has_handlers"):
+                if isinstance(request, InputWanted):
                     readers = [pid for pid in pids() if wanted_bytes(pid, one.file, with_polls=False) >= count]
                     request.is_polling, request.has_handlers = not readers, any(map(_has_handlers, readers))
                 post(request)

@@ -13,6 +13,7 @@ from migrated.deputy.file_locks import read_file_locks
 from migrated.linux.procfs import fdinfo_lines
 from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.fds import SET, SIGNALS, Descriptor
+from migrated.probe.sockets.state import copy_socket, is_for_connection
 from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.fd_state import is_same_open_file
@@ -37,7 +38,7 @@ def dormant_numbers(root: ProcessStatus, tables: Tables, is_refused: Callable[[D
 
     def must_stay(entry: Descriptor) -> bool:
         if entry.kind in _SOCKETS:
-            return entry.fd in of_parents_loop or bool(is_refused(entry))
+            return entry.fd in of_parents_loop or bool(is_refused(entry)) or _is_connection(root.pid, entry)
         if entry.kind in PIPES:
             return entry.kind == "fifo" or entry.key in unsplit_pipes or _is_polled(entry)
         return entry.kind in ("anon", "device", "master") and entry.target != SIGNALS
@@ -47,6 +48,13 @@ def dormant_numbers(root: ProcessStatus, tables: Tables, is_refused: Callable[[D
         numbers -= _watched(pid, {entry.fd for entry in table if entry.target == SET} - sets)
         numbers -= {lock.fd for lock in read_file_locks(pid)}
     return frozenset(numbers if len(numbers) <= WATCHED_MAX else ())
+
+
+def _is_connection(pid: int, entry: Descriptor) -> bool:
+    """Whether it is a TCP connection.  The parent has it too, so it cannot move."""
+    with contextlib.suppress(OSError), copy_socket(pid, entry.fd) as sock:  # closed meanwhile
+        return is_for_connection(sock)
+    return False
 
 
 def _is_polled(pipe: Descriptor) -> bool:

@@ -262,6 +262,7 @@ class Why(Catalog):
         "descriptor {fd} has a TCP port at which it does not listen",
         "It can move once it listens or connects, or has closed that descriptor.",
     )
+    SHARED_CONNECTION = "descriptor {fd} is a TCP connection that a process that stays has too", _PARENT
     UNREAD_ON_CONNECTION = "descriptor {fd} is a TCP connection with {what} to read first", _LATER
     PASSES_CREDENTIALS = "descriptor {fd} is a socket that tells who has sent something", _CLOSE
     INPUT_ON_DEMAND = "descriptor {fd} is shared input that a shim has forwarded since a recall", _CLOSE

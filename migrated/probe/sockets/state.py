@@ -83,6 +83,11 @@ def is_tcp_or_udp(sock: socket.socket) -> bool:
     return is_known and sock.family in (socket.AF_INET, socket.AF_INET6)
 
 
+def is_for_connection(sock: socket.socket) -> bool:
+    """Whether it is a TCP socket that does not listen.  Raises OSError."""
+    return is_tcp_or_udp(sock) and sock.proto == TCP and tcp_state(sock) != LISTENING
+
+
 def is_of_other_namespace(sock: socket.socket, pid: int) -> bool:
     """Whether the socket belongs to another network namespace than process `pid`.  Raises OSError."""
     namespace = fcntl.ioctl(sock, _SIOCGSKNS)

@@ -10,14 +10,12 @@ class Addresses(msgspec.Struct):
     `outside`: the source address of packets to the outside, by address family ("4", "6").
     `shared`: bound ports (protocol, host, port) that other processes at home hold too; their traffic goes to home.
     `inside`: connections that the process made to itself while away, as (source, port, target, port).
-    `shared_connections`: the local and remote addresses of the TCP connections that other processes at home hold too.
     """
 
     interfaces: dict[str, list[str]]
     outside: dict[str, str]
     shared: list[tuple[int, str, int]] = []
     inside: list[tuple[bytes, int, bytes, int]] = []
-    shared_connections: list[tuple[tuple[str, int], tuple[str, int]]] = []
 
 
 class UnacceptedConnection(msgspec.Struct, frozen=True, array_like=True):

@@ -293,19 +293,12 @@ class GuestNetwork:
 
     def awaited(self, there: SocketInputReady) -> AnnouncedInput | None:
         """How to detect that the body waits for the input that home has announced; None if the socket is gone."""
-
-        def answer(count: int) -> SocketInputWanted:
-            return SocketInputWanted(local=there.local, remote=there.remote, count=count)
-
+        wanted = SocketInputWanted(there.local)
         for found in self._sockets(connections=True):
-            is_it = (normalize_address(found.local), normalize_address(found.remote)) == (there.local, there.remote)
-            if found.inode and ((found.protocol == TCP and is_it) or self._is_server(found, there)):
-                return AnnouncedInput(file_of_socket(found.inode), lambda: False, lambda: False, answer)
+            has_clients = found.protocol == UDP or found.state == LISTENS
+            if found.inode and has_clients and normalize_address(found.local) == there.local:
+                return AnnouncedInput(file_of_socket(found.inode), lambda: False, lambda: False, lambda _: wanted)
         return None
-
-    def _is_server(self, found: InetSocket, there: SocketInputReady) -> bool:
-        has_clients = found.protocol == UDP or found.state == LISTENS
-        return not there.remote[1] and has_clients and normalize_address(found.local) == there.local
 
     def prepare_port_report(self) -> None:
         """Prepare the first report of bound ports.  An empty one is not sent: home would count it as an effect."""

@@ -22,7 +22,7 @@ from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.forwarded_options import OptionWatch
 from migrated.resources.inet.guest_network import GuestNetwork
-from migrated.resources.inet.inherited import SharedConnections, is_shared_socket
+from migrated.resources.inet.inherited import is_shared_socket
 from migrated.resources.inet.messages import (
     ConnectionEnds,
     Frame,
@@ -58,8 +58,6 @@ class GuestInet(GuestSide):
         self._configured: Awaitable[None] | None = None
         if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
             self._configured = arrival.in_background(lambda: self._network.configure(guest.jail.init_pid, addresses))
-        self._shared = SharedConnections(addresses.shared_connections if addresses else (), guest.link.post)
-        guest.cleanup.callback(self._shared.close)
         self._shared_ports = set(addresses.shared if addresses else ())
 
     async def before_body(self, arrival: Arrival) -> None:
@@ -69,7 +67,6 @@ class GuestInet(GuestSide):
 
     def at_barrier(self, arrival: Arrival) -> None:
         apply_socket_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
-        self._shared.hold(arrival.host_pids.values())
         self._network.prepare_port_report()
         self._options.changes(arrival.host_pids.values(), self._network.connections)  # home has these
         self._network.add_shortcuts()
@@ -79,9 +76,7 @@ class GuestInet(GuestSide):
 
     async def run(self) -> None:
         while self._network.diag_socket is not None:
-            await self.guest.idle.next_poll(BEAT_S if self._shared.held else _OPTIONS_POLL_S)
-            if self._shared.held:
-                self._shared.report_closed(self.guest.jail.pids())
+            await self.guest.idle.next_poll(_OPTIONS_POLL_S)
             self._forward_options()
 
     def _forward_options(self) -> None:
@@ -96,7 +91,7 @@ class GuestInet(GuestSide):
             case PortReply():
                 self._network.port_found(message)
             case SocketInputReady() if (awaited := self._network.awaited(message)) is not None:
-                self.guest.relays.shared_input.told((message.local, message.remote), awaited)
+                self.guest.relays.shared_input.told(message.local, awaited)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number == EPOLL_CTL:
@@ -118,7 +113,7 @@ class GuestInet(GuestSide):
         """An epoll entry for a shared socket would outlive its descriptor only at home."""
         if call.integer(1) != EPOLL_CTL_ADD or not self._shared_ports:
             return False
-        if is_held := is_shared_socket(call.tid, call.integer(2), self._shared_ports, self._shared.held):
+        if is_held := is_shared_socket(call.tid, call.integer(2), self._shared_ports):
             self.guest.recall(
                 listener, call, Cause.PRECAUTION, "watch with epoll a socket that a process at home shares"
             )
@@ -130,7 +125,6 @@ class GuestInet(GuestSide):
 
     async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
         network = self._network
-        self._shared.report_closed(pids)
         if for_dump:
             await network.drain()
             if unread := _unread_events(pids):
@@ -141,7 +135,6 @@ class GuestInet(GuestSide):
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
-        self._shared.report_closed(departure.pids)
         self._forward_options()
         if departure.states is None:
             self._network.stop()
@@ -184,8 +177,6 @@ class GuestInet(GuestSide):
         departure.answer.add(options)
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
-        if self._shared.held:
-            self._shared.report_closed(self.guest.jail.pids())
         await self._network.flush()
 
 

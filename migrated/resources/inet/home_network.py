@@ -14,7 +14,6 @@ import os
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
 
 from migrated.core.ip_packets import (
     TCP,
@@ -41,7 +40,6 @@ from migrated.resources.inet.messages import (
     ConnectionEnd,
     Frame,
     OptionsChanged,
-    SharedConnectionClosed,
     SocketInputReady,
     SocketInputWanted,
 )
@@ -59,7 +57,6 @@ _HANDSHAKE_S = scaled(10.0)
 _DRAIN_TIMEOUT_S = scaled(60.0)
 _POLL_S = 0.01
 _SETTLING_S = 1.0
-_NO_PEER: Address = ("", 0)
 _TYPES = {TCP: socket.SOCK_STREAM, UDP: socket.SOCK_DGRAM}
 _UNREACHABLE = {errno.ENETUNREACH: 0, errno.EHOSTUNREACH: 1}
 
@@ -93,7 +90,7 @@ class HomeNetwork:
         self._incoming = IncomingConnections(
             self._ensure_namespace, self._arrived, lambda place: self._ports.accept_again(place)
         )
-        self._ports = BoundPorts(self._accepted, self._send_frame, lambda local: self._announce_input(local, _NO_PEER))
+        self._ports = BoundPorts(self._accepted, self._send_frame, self._announce_input)
         self._unread: list[bytes] = []
         self._closed = ClosedConnections()
         self._inherited: list[InheritedSocket] = []
@@ -120,17 +117,6 @@ class HomeNetwork:
             (kept.found.protocol, *normalize_address(kept.found.local)) for kept in self._inherited if kept.is_shared
         ]
 
-    @property
-    def shared_connections(self) -> list[tuple[Address, Address]]:
-        """The local and remote addresses of those that are TCP connections."""
-        found = (kept.found for kept in self._inherited if kept.is_shared and kept.found.protocol == TCP)
-        return [(normalize_address(one.local), normalize_address(one.remote)) for one in found if one.remote[1]]
-
-    def leave(self, closed: SharedConnectionClosed) -> None:
-        """The body has closed one of `shared_connections`."""
-        for stream in [one for one in self._streams if one.kept and one.ends == (closed.remote, closed.local)]:
-            stream.leave()
-
     def change_options(self, change: OptionsChanged) -> None:
         """Give the real socket of a connection the options that the body has set."""
         for stream in (one for one in self._streams if one.ends == (change.remote, change.local)):
@@ -150,8 +136,7 @@ class HomeNetwork:
                     ends = normalize_address(kept.found.local), normalize_address(kept.found.remote)
                     kept.clear_thresholds()
                     inner = self._ensure_namespace().adopt(ends[1], ends[0])
-                    tell = partial(self._announce_input, *ends) if kept.is_shared else None
-                    self._add(SplicedConnection(inner, kept.sock, self._ended, kept=kept, tell=tell))
+                    self._add(SplicedConnection(inner, kept.sock, self._ended, kept=kept))
                     kept.was_used = True
             elif kept.found.local[1] and (kept.found.protocol != TCP or kept.found.state == LISTENING):
                 self._ports.keep(kept)
@@ -258,27 +243,15 @@ class HomeNetwork:
         self._incoming.withdraw()
 
     def wanted(self, asked: SocketInputWanted) -> None:
-        """The body waits for the announced input of a shared socket.
+        """The body waits for the announced input of a shared socket: recall it.  See `read_on_demand`."""
+        if self._request_recall():
+            self._loop.call_later(RECALL_PAUSE_S, self._ports.announce_again, asked.local)
+        else:
+            self._ports.accept_wanted(asked.local)
 
-        Only a read of a connection is served.  For anything else it is recalled; see `migrated.relay.read_on_demand`.
-        """
-        if not asked.remote[1]:
-            if self._request_recall():
-                self._loop.call_later(RECALL_PAUSE_S, self._ports.announce_again, asked.local)
-            else:
-                self._ports.accept_wanted(asked.local)
-        for stream in self._streams:
-            if stream.ends == (asked.remote, asked.local):
-                if (asked.is_polling or asked.has_handlers) and self._request_recall():
-                    self._loop.call_later(RECALL_PAUSE_S, stream.want, 0)
-                else:
-                    stream.want(asked.count)
-
-    def _announce_input(self, local: Address, remote: Address) -> None:
-        if self._namespace is not None and not self._is_held:
-            self._namespace.flush()  # or a thread that still waits for the last data would get more
+    def _announce_input(self, local: Address) -> None:
         if self._link is not None:
-            self._link.post(SocketInputReady(local=local, remote=remote))
+            self._link.post(SocketInputReady(local))
 
     def requeue_unaccepted(self, call: UnacceptedConnection) -> None:
         """Queue a connection that the stopped body has not accepted, to be opened again when it runs."""

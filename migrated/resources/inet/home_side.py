@@ -7,7 +7,7 @@ from migrated.linux.ipv6 import has_ipv6
 from migrated.relay.messages import Confirmation, ConfirmOutput
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
-from migrated.resources.inet.inherited import take_sockets
+from migrated.resources.inet.inherited import shared_reasons, take_sockets
 from migrated.resources.inet.messages import (
     CheckPort,
     ChoosePort,
@@ -18,7 +18,6 @@ from migrated.resources.inet.messages import (
     OptionsChanged,
     PortReply,
     PortsBound,
-    SharedConnectionClosed,
     SocketInputWanted,
     SocketStates,
     UnreadDatagrams,
@@ -46,7 +45,6 @@ class HomeInet(HomeSide):
         NotAccepted,
         ChoosePort,
         CheckPort,
-        SharedConnectionClosed,
         ConfirmOutput,
         OptionsChanged,
     )
@@ -69,9 +67,10 @@ class HomeInet(HomeSide):
         with contextlib.closing(self._network):
             if reasons := uncarried_reasons(self.home.pids, self.home.tree.dormant):
                 raise CannotMove(self.home.pid, reasons)
-            self._network.keep(take_sockets(self.home.tree))
+            self._network.keep(sockets := take_sockets(self.home.tree))
+            if reasons := shared_reasons(sockets):
+                raise CannotMove(self.home.pid, reasons)
             self._addresses.shared = self._network.shared
-            self._addresses.shared_connections = self._network.shared_connections
             yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
@@ -104,8 +103,6 @@ class HomeInet(HomeSide):
                 self._network.bound(sockets)
             case SocketInputWanted():
                 self._network.wanted(message)
-            case SharedConnectionClosed():
-                self._network.leave(message)
             case OptionsChanged():
                 self._network.change_options(message)
             case NotAccepted(call=call):

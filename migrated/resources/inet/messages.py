@@ -35,36 +35,21 @@ class NotAccepted(Message, tag="NotAccepted"):
 
 
 class SocketInputReady(Message, tag="InputThere"):
-    """Home to guest: a TCP socket shared with processes at home has data, or a client if `remote` has port 0.
+    """Home to guest: a listener or UDP socket that processes at home share has a client or a datagram.
 
-    Home reads or accepts only after a SocketInputWanted.
+    Home takes it only after a SocketInputWanted.
     """
 
     is_observable = True
     delivery = Delivery.URGENT
     local: Address
-    remote: Address
 
 
 class SocketInputWanted(Message, tag="InputAsked"):
-    """Guest to home: the body waits for `count` bytes of the announced data, or for the announced client.
-
-    `is_polling`: it may read fewer, or none.  `has_handlers`: a signal can end its read before the data has arrived.
-    """
+    """Guest to home: the body waits for the announced client or datagram."""
 
     is_effect = False
     local: Address
-    remote: Address
-    count: int
-    is_polling: bool = False
-    has_handlers: bool = False
-
-
-class SharedConnectionClosed(Message, tag="SharedConnectionClosed"):
-    """Guest to home: the body has closed one of `Addresses.shared_connections`.  Its FIN or RST follows."""
-
-    local: Address
-    remote: Address
 
 
 class OptionsChanged(Message, tag="OptionsChanged"):

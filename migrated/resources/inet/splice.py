@@ -1,7 +1,7 @@
 """Splices two connected stream sockets, forwarding data, end of file, resets and backpressure.
 
 It reads no more than it can soon write.  It never changes file status flags, since one of the sockets may be the
-process's own, shared with other processes.
+process's own.
 """
 
 import asyncio
@@ -39,7 +39,6 @@ class OneWaySplice:
         self._is_reading = self._is_writing = False
         self.finished = False
         self.total_bytes = 0
-        self.forwards_end = True
         self.must_wait: Callable[[], bool] = lambda: False
         """Asked before each read.  If it is true, the splice pauses."""
 
@@ -106,7 +105,7 @@ class OneWaySplice:
             self.pause()
             return
         try:
-            data = self._receive()
+            data = self._source.recv(_CHUNK_BYTES, socket.MSG_DONTWAIT)
         except BlockingIOError, InterruptedError:
             return
         except OSError as error:
@@ -118,9 +117,6 @@ class OneWaySplice:
         self._write()
         if self._ended or (not self._is_greedy and (self._waiting or self._paused)):
             self._watch_source(False)
-
-    def _receive(self) -> bytes:
-        return self._source.recv(_CHUNK_BYTES, socket.MSG_DONTWAIT)
 
     def _write(self) -> None:
         try:
@@ -138,41 +134,18 @@ class OneWaySplice:
             return
         if self._ended:
             with contextlib.suppress(OSError):
-                if self.forwards_end:
-                    self._sink.shutdown(socket.SHUT_WR)
+                self._sink.shutdown(socket.SHUT_WR)
             self.finished = True
             self._changed(None)
         elif not self._paused:
             self._watch_source(True)
 
 
-class OnDemandSplice(OneWaySplice):
-    """A direction whose source other processes also read.  It announces data through `tell`, and reads on request."""
-
-    tell: Callable[[], None]
-    _wanted_bytes = 0
-
-    def want(self, count: int) -> None:
-        """Read up to `count` bytes, if they are still there."""
-        self._wanted_bytes = count if readable([self._source], 0) else 0
-        if not (self._paused or self._waiting or self._ended):
-            self._watch_source(True)
-
-    def _receive(self) -> bytes:
-        if not self._wanted_bytes and self._source.recv(1, socket.MSG_DONTWAIT | socket.MSG_PEEK):
-            self._watch_source(False)
-            self.tell()
-            raise BlockingIOError
-        count, self._wanted_bytes = min(self._wanted_bytes or _CHUNK_BYTES, _CHUNK_BYTES), 0
-        return self._source.recv(count, socket.MSG_DONTWAIT)
-
-
 class SplicedConnection:
     """One TCP connection of the body: `inner` is connected to the body, `outer` to the real peer.  Owns both.
 
     `kept` is set if `outer` is inherited, and `outer` is then not closed.  `front` holds data that was already read
-    from the peer, and whether end of file followed.  `tell` is set if processes at home also read `outer`: it announces
-    data, which is read only after `want`.
+    from the peer, and whether end of file followed.
     """
 
     def __init__(
@@ -183,7 +156,6 @@ class SplicedConnection:
         *,
         kept: InheritedSocket | None = None,
         front: tuple[bytes, bool] = (b"", False),
-        tell: Callable[[], None] | None = None,
     ) -> None:
         self.inner = inner
         self.outer = outer
@@ -192,9 +164,6 @@ class SplicedConnection:
         self._on_end = on_end
         self._outward = OneWaySplice(inner, outer, self._changed)
         self._inward = OneWaySplice(outer, inner, self._changed)
-        if tell is not None:
-            self._inward = OnDemandSplice(outer, inner, self._changed)
-            self._inward.tell = tell
         self._inward.put_in_front(front[0], has_ended=front[1])
         self.ended = False
 
@@ -231,11 +200,6 @@ class SplicedConnection:
         if not self.ended and self._inward.must_wait():
             self._inward.pause()
 
-    def want(self, count: int) -> None:
-        """Read up to `count` bytes from a shared socket, because the body waits for them."""
-        if isinstance(self._inward, OnDemandSplice) and not self.ended:
-            self._inward.want(count)
-
     def resume(self) -> None:
         """Forward in both directions."""
         self._outward.resume()
@@ -246,11 +210,6 @@ class SplicedConnection:
         self._outward.catch_up()
         if not self.ended:
             self.inner.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-
-    def leave(self) -> None:
-        """The body has closed a shared socket: end after its output, and leave the real connection as it is."""
-        self._outward.forwards_end = False
-        self._changed(None)
 
     def pause_input(self) -> None:
         """Stop reading from the peer, and drain the body's output: the body is about to be frozen."""
@@ -282,8 +241,9 @@ class SplicedConnection:
             reset_on_close(self.inner)
             if self.kept is None:
                 reset_on_close(self.outer)
-            elif self._outward.forwards_end:
-                disconnect(self.outer, is_shared=self.kept.is_shared)
+            else:  # the deputy keeps it open
+                with contextlib.suppress(OSError):
+                    disconnect_socket(self.outer)
         self.inner.close()
         if self.kept is None:
             self.outer.close()
@@ -291,7 +251,7 @@ class SplicedConnection:
     def _changed(self, error: OSError | None) -> None:
         if error is not None:
             self.close(reset=error.errno in _RESETS or error.errno == errno.ETIMEDOUT)
-        elif self.is_finished or (self._outward.finished and not self._outward.forwards_end):
+        elif self.is_finished:
             self.close()
         if self.ended:
             self._on_end(self)
@@ -308,12 +268,3 @@ def reset_on_close(sock: socket.socket) -> None:
     """Have close() reset the connection."""
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_ZERO)
-
-
-def disconnect(sock: socket.socket, *, is_shared: bool) -> None:
-    """Reset a connection that the deputy also holds open.  If it `is_shared`, only shut it down: others may read."""
-    with contextlib.suppress(OSError):
-        if is_shared:
-            sock.shutdown(socket.SHUT_RDWR)
-        else:
-            disconnect_socket(sock)

@@ -99,14 +99,31 @@ def test_input_that_the_child_does_not_read_is_left_for_the_parent(home: Node, k
         assert job.ask("shared.recv(99, socket.MSG_DONTWAIT)") == "b'for the parent'"
 
 
-@pytest.mark.parametrize("kind", ["unix", slow("tcp")])
-def test_a_child_that_blocks_in_a_read_stays_away_and_takes_only_its_share(home: Node, kind: str) -> None:
-    with family(home, kind, "peer.send(b'child;parent')") as job:
+def test_a_child_that_blocks_in_a_read_stays_away_and_takes_only_its_share(home: Node) -> None:
+    with family(home, "unix", "peer.send(b'child;parent')") as job:
         assert not job.move("2")
         assert job.ask("shared.recv(6)") == "b'child;'"
         assert job.is_away
         job.leave()
         assert job.ask("shared.recv(99, socket.MSG_DONTWAIT)") == "b'parent'"
+
+
+def test_the_parents_output_on_a_connection_follows_that_of_its_child(home: Node) -> None:
+    reads = "lambda: [(data.extend(one), libc.usleep(2000)) for one in iter(lambda: peer.recv(65536), b'')]"
+    reader = f"import threading; data = bytearray(); (reader := threading.Thread(target={reads})).start()"
+    with family(home, "tcp", reader) as job:
+        assert not job.move("2")
+        job.leave("shared.sendall(bytes(20_000_000))")
+        job.ask("shared.sendall(b'end'); shared.close(); reader.join()")
+        assert job.ask("data.index(b'end'), len(data)") == "(20000000, 20000003)"
+
+
+def test_a_shared_connection_that_cannot_be_left_at_home_keeps_a_process_there(home: Node) -> None:
+    with family(home, "tcp") as job:
+        number = job.ask("os.dup(shared.fileno())")
+        assert f"descriptor {number} is a TCP connection that a process that stays has too" in job.move("2")
+        job.ask(f"os.close({number})")
+        assert not job.move("2")
 
 
 @pytest.mark.parametrize("kind", ["tcp listener", "unix listener"])

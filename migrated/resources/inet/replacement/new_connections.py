@@ -19,9 +19,7 @@ from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import disconnect_socket
 from migrated.linux.socket_options import Option, set_options
 from migrated.probe.sockets.state import OpenSocket
-from migrated.relay.holders import Holders
 from migrated.relay.home_end import socket_of
-from migrated.relay.joins import join_while_held
 from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.messages import ConnectionEnd, PeerPlace
@@ -52,7 +50,8 @@ class NewConnections:
         self._opened = contextlib.ExitStack()
         self.made: dict[str, socket.socket] = {}
         """The new sockets, by the /proc/PID/fd link of the body's."""
-        self._joined: dict[SplicedConnection, tuple[socket.socket, socket.socket]] = {}
+        self._joined: dict[SplicedConnection, socket.socket] = {}
+        """The far end of the new connection that takes the place of each old one."""
 
     def socket_for(self, link: str) -> socket.socket | None:
         """The socket to replace that of the body; None if there can be none.  Raises OSError."""
@@ -88,8 +87,7 @@ class NewConnections:
             fill(far, end.unread, is_last=other.is_shut)
             fill(near, other.unread, is_last=end.is_shut)
         elif end.peer is PeerPlace.HOME and (old := self._network.replaceable(end)) is not None:
-            self._joined[old[0]] = near, far = self._pair(end.found)
-            self.made[link] = near
+            self.made[link], self._joined[old[0]] = near, far = self._pair(end.found)
             fill(far, old[1], is_last=end.received is not None and end.received.has_ended)
             fill(near, b"", is_last=end.is_shut)
 
@@ -134,19 +132,11 @@ class NewConnections:
 
     def joins(self) -> list[Callable[[], Awaitable[None]]]:
         """The process is at home, and the proxy about to be closed: the tasks that go on forwarding."""
-        joins: list[Callable[[], Awaitable[None]]] = []
-        for old, (near, far) in self._joined.items():
-            if old.ended:
-                continue
-            real, output = socket_of(old.outer.fileno()), old.unforwarded_output()
-            if old.kept is not None and old.kept.is_shared:
-                holders = Holders(near.fileno(), is_on_demand=True)
-                joins.append(
-                    partial(join_while_held, real, far.dup(), socket_of(near.fileno()), self._user, holders, output)
-                )
-            else:
-                joins.append(partial(join, far.dup(), real, output))
-        return joins
+        return [
+            partial(join, far.dup(), socket_of(old.outer.fileno()), old.unforwarded_output())
+            for old, far in self._joined.items()
+            if not old.ended
+        ]
 
     def close(self) -> None:
         """Close the shim's descriptors."""

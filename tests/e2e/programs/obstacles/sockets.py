@@ -397,7 +397,7 @@ if sys.argv[1] == "tcp_shared_listener":
     (OLD_SERVER := socket.create_server(("127.0.0.1", 0))).setblocking(False)
     NEIGHBOUR = start_neighbour()
 if sys.argv[1].startswith("shared_sockets"):
-    PAIRS = [socket.socketpair(type=socket.SOCK_SEQPACKET), socket.socketpair(), tcp_pair()]
+    PAIRS = [socket.socketpair(type=socket.SOCK_SEQPACKET), socket.socketpair()]
     NEIGHBOUR = start_neighbour()
     for _, far_end in PAIRS:
         far_end.close()
