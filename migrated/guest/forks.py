@@ -20,7 +20,6 @@ from migrated.core.syscall_rules import Recall, Rule, decide
 from migrated.core.x86 import Call
 from migrated.guest.state import GuestState
 from migrated.inplace.sessions import has_terminal
-from migrated.linux.clock import now
 from migrated.linux.procfs import innermost_id, read_memory, read_stat_line
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import own_id, read_status
@@ -28,11 +27,9 @@ from migrated.probe.status import children_of_thread
 from migrated.resources.interface.guest_side import Arrival, GuestSide
 from migrated.wire.fork_messages import ForkAnswer, ForkWanted, GroupWanted
 from migrated.wire.messages import DescendantGone, Message
-from omprotocol.timeouts import scaled
 
 _CLONE_ARGS: Final = struct.Struct("=Q24xQ")  # flags, exit_signal
 _EXIT_SIGNAL: Final = 0xFF
-_FORK_S: Final = scaled(2.0)
 _POLL_S: Final = 0.001
 _USER_TICKS: Final = 3
 """A thread that has gained so much user time has left its system call."""
@@ -154,12 +151,12 @@ class GuestForks(GuestSide):
 
     async def _run_fork(self, call: InterceptedCall, pid: int) -> int | None:
         """Returns the child's PID on this machine.  None if the fork has failed, or the child has been reaped."""
-        deadline, older = now() + _FORK_S, set[int]()
+        older = set[int]()
         with contextlib.suppress(OSError):  # the caller has ended
             older.update(children_of_thread(call.tid))
             ticks = read_stat_line(call.tid).utime
             answer(self._listener, call, None)
-            while now() < deadline:
+            while True:  # the kernel chooses the PID last, after it has copied the page tables
                 await asyncio.sleep(_POLL_S)
                 caller = read_stat_line(call.tid)
                 if child := _find(pid, set(children_of_thread(call.tid)) - older):
