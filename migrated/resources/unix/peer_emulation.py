@@ -10,11 +10,9 @@ from migrated.relay.ends import Post
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.unix.details import CREDENTIALS
 from migrated.resources.unix.messages import Peer, PeerReply, PeerRequest
-from omprotocol.timeouts import scaled
 
 GETSOCKOPT: Final = 55
 _LENGTH: Final = struct.Struct("i")
-_REPLY_S: Final = scaled(3.0)
 
 
 class PeerEmulation(PendingSyscalls):
@@ -46,9 +44,7 @@ class PeerEmulation(PendingSyscalls):
             self._post(PeerRequest(relay=relay))
         peer = None
         try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_REPLY_S):
-                    peer = await asyncio.shield(self._asked[relay])
+            peer = await asyncio.shield(self._asked[relay])  # as long as the guest lives, which its lease limits
         finally:
             _answer(listener, call, peer)
 
