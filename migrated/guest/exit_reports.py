@@ -40,6 +40,8 @@ async def report(event: JailEvent, guest: GuestState) -> int | None:
             ended = _ending(event)
             for kind in guest.kinds:
                 await kind.exited(ended, (event.user_s, event.system_s))
+            if not event.others:
+                await guest.flush()
             await guest.root.all_closed()
             await link.send(ended)
             return len(event.others)

@@ -157,6 +157,11 @@ class GuestState:
         )
         return self.tracing
 
+    async def flush(self) -> None:
+        """See `GuestSide.flush`."""
+        for kind in self.kinds:
+            await kind.flush()
+
     def updates(self) -> Iterable[Message]:
         """The messages that must precede the next observable one."""
         return *self.kinds_updates(), *self.descendants.new_child_reports()

@@ -171,6 +171,7 @@ class GuestSupervisor:
         self._link.post(replace(usage, threads=sorted(others), last_id=last_id, tree_bytes=tree_bytes))
 
     async def _leave(self) -> None:
+        await self._guest.flush()
         await self._link.delivered()
         self._link.close()
 

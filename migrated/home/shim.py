@@ -96,7 +96,7 @@ class HomeShim:
         with contextlib.suppress(OSError):
             self._home.journal.remove(self._home.pid)
         clear_directory(self._home.work_dir / "images")
-        if self._home.state is State.HOME:
+        if self._home.state in (State.HOME, State.DEAD):
             self._home.close_resources()  # or the next shim would take this one for another reader of the input
         self._home.lock.release()
         await self._home.at("home-unlocked")
@@ -104,8 +104,6 @@ class HomeShim:
             for descendant in self._home.originals.descendants.members.values():
                 descendant.close()
         session = self._home.session
-        if self._home.state is State.DEAD:
-            await self._home.flush()
         if session is not None:
             await session.link.finish(_CLOSE_TIMEOUT_S)
             close_session(self._home, session)

@@ -397,13 +397,8 @@ class HomeState:
         self.id_claim.close()
         allow_exit(self.pid)
 
-    async def flush(self) -> None:
-        """The process has ended: wait, with a timeout, until its last output is delivered."""
-        for kind in self.kinds:
-            await kind.flush()
-
     async def serve_lingering(self) -> None:
-        """After `close_resources`: go on serving a process that has returned, as long as it needs that."""
+        """After `close_resources`: go on serving a process that has returned or ended, as long as that is needed."""
         await asyncio.gather(*(job() for job in self.lingering))
 
     async def may_stay_away(self, wanted: RecallWanted) -> bool:

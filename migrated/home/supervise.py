@@ -375,8 +375,8 @@ class Supervisor:
             self._poll_resources()
             self._home.originals.descendants.poll()
             self._signal_remote_children()
-        await self._home.relays.written(_LAST_OUTPUT_S)
         self._home.originals.descendants.kill()
+        await self._home.relays.written(None)
 
     def _original_killed(self) -> None:
         assert self._home.session is not None

@@ -29,7 +29,6 @@ from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
 from migrated.relay.needless_calls import catches_signals, may_abandon_read
 from migrated.relay.reopen import read_nonblocking
 from migrated.relay.socket_ends import SocketSource
-from migrated.relay.messages import InputWanted
 from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05

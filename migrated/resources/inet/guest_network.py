@@ -6,6 +6,8 @@ It also reports the body's bound ports to home, ahead of any later output of the
 import asyncio
 import contextlib
 import itertools
+import logging
+import math
 import os
 import socket
 from collections.abc import Collection, Iterable
@@ -25,6 +27,7 @@ from migrated.resources.inet.messages import (
     ChoosePort,
     ConnectionEnd,
     Frame,
+    LastOutput,
     NotAccepted,
     PortReply,
     PortsBound,
@@ -41,16 +44,17 @@ from migrated.wire.message_link import MessageLink
 from omprotocol.rhythm import BEAT_S
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 _INSIDE_MAX = 4096
 _BATCH, _QUEUED_MAX = 64, 1024
 _FRAME_BYTES = 10 + 65535
 _BUSY_S = 0.002
 _ANY = ("0.0.0.0", "::")
 _DRAIN_TIMEOUT_S = scaled(10.0)
-_OUTAGE_S = 0.5
 _STILL_WRITING_S = 0.2
 """How long to wait for a stopped body's open sockets to drain.  Data that remains moves with them."""
 _POLL_S = 0.01
+_FIN_BYTES = 1
 _UNACKNOWLEDGED = {2, 4, 9, 11}
 """SYN_SENT, FIN_WAIT1, LAST_ACK, CLOSING: a SYN or FIN is unacknowledged."""
 _OPEN = {1, 8}
@@ -148,25 +152,31 @@ class GuestNetwork:
             self._network = None
 
     async def flush(self) -> None:
-        """Wait until home has all that an ended body has sent.  Link outages do not count towards the timeout."""
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + _DRAIN_TIMEOUT_S
-        while self._has_sent and any(map(_has_unacknowledged, self._sockets(connections=True))) and loop.time() < end_s:
-            await asyncio.sleep(_POLL_S)
-            asked_s = loop.time()
+        """Wait until home has all that an ended tree has sent.  Gives up if home answers, and takes nothing more."""
+        least_bytes, idle_rounds = math.inf, 0
+        while self._has_sent and (sending := list(filter(_has_unacknowledged, self._sockets(connections=True)))):
+            unsent_bytes = sum(found.unsent for found in sending)
+            idle_rounds = 0 if unsent_bytes < least_bytes else idle_rounds + 1
+            if idle_rounds * _POLL_S >= _DRAIN_TIMEOUT_S or self._link.is_closed:
+                _log.warning("network.output_not_taken", extra={"bytes": unsent_bytes})
+                return
+            least_bytes = min(least_bytes, unsent_bytes)
+            self._link.post(LastOutput())
             await self._link.delivered()
-            if (waited_s := loop.time() - asked_s) > _OUTAGE_S:
-                end_s += waited_s
+            await asyncio.sleep(_POLL_S)
 
     async def drain(self) -> None:
-        """Wait, with a timeout, until home has all that the stopped body has sent."""
+        """Wait until home has all that the stopped body has sent.  Raises TimeoutError if a move would lose some."""
         if self._network is None:
             return
         began_s = self._loop.time()
-        while (waited_s := self._loop.time() - began_s) < _DRAIN_TIMEOUT_S:
-            sockets = self._sockets(connections=True)
+        while True:
+            waited_s, sockets = self._loop.time() - began_s, self._sockets(connections=True)
             sending = set(filter(_has_unacknowledged, sockets)) - _internal(sockets)
-            if not any(found.inode == 0 or waited_s < _STILL_WRITING_S for found in sending):
+            awaited = [found for found in sending if found.inode == 0 or waited_s < _STILL_WRITING_S]
+            if waited_s >= _DRAIN_TIMEOUT_S and any(found.unsent > _FIN_BYTES for found in awaited):
+                raise TimeoutError("a connection that it has closed is still sending")
+            if waited_s >= _DRAIN_TIMEOUT_S or not awaited:
                 break
             await asyncio.sleep(_POLL_S)
         while self._read_one():

@@ -36,7 +36,7 @@ from migrated.resources.inet.messages import (
 )
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
-from migrated.wire.messages import BodyEnded, Message
+from migrated.wire.messages import Message
 from omprotocol.reason import Reason
 from omprotocol.rhythm import BEAT_S
 
@@ -176,7 +176,7 @@ class GuestInet(GuestSide):
         departure.answer.add(idle)
         departure.answer.add(options)
 
-    async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
+    async def flush(self) -> None:
         await self._network.flush()
 
 

@@ -12,8 +12,9 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from migrated.core.ip_packets import (
     TCP,
@@ -29,6 +30,7 @@ from migrated.core.ip_packets import (
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.sockets.state import CLOSED, CONNECTING, LISTENING, REFUSED, OpenSocket, tcp_state
 from migrated.ptrace.process_state import OpenFile
+from migrated.relay.home_end import socket_of
 from migrated.relay.read_on_demand import RECALL_PAUSE_S
 from migrated.resources.inet.accepted import IncomingConnection, IncomingConnections
 from migrated.resources.inet.addresses import BoundSocket, UnacceptedConnection
@@ -45,7 +47,7 @@ from migrated.resources.inet.messages import (
 )
 from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_address
 from migrated.resources.inet.replacement.tcp_queues import SendQueue
-from migrated.resources.inet.splice import SplicedConnection, ends_of
+from migrated.resources.inet.splice import SplicedConnection, ends_of, send_rest
 from migrated.resources.inet.unread import discard_unread_after_close
 from migrated.resources.inet.user_sockets import is_in_use, start_connect
 from migrated.wire.message_link import MessageLink
@@ -54,7 +56,6 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 STREAMS_MAX = 4096
 _HANDSHAKE_S = scaled(10.0)
-_DRAIN_TIMEOUT_S = scaled(60.0)
 _POLL_S = 0.01
 _SETTLING_S = 1.0
 _TYPES = {TCP: socket.SOCK_STREAM, UDP: socket.SOCK_DGRAM}
@@ -73,10 +74,12 @@ class _ProxyListener:
 
 
 class HomeNetwork:
-    """The network proxy of one process tree.  For `request_recall`, see HomeRelays."""
+    """The network proxy of one process tree.  For `request_recall`, see HomeRelays; for `linger`, see Home."""
 
-    def __init__(self, request_recall: Callable[[], bool] = lambda: False) -> None:
-        self._request_recall = request_recall
+    def __init__(
+        self, request_recall: Callable[[], bool], linger: Callable[[Callable[[], Awaitable[None]]], None]
+    ) -> None:
+        self._request_recall, self._linger = request_recall, linger
         self._user = Credentials(0, 0)
         self._link: MessageLink | None = None
         self._namespace: ProxyNamespace | None = None
@@ -226,13 +229,6 @@ class HomeNetwork:
                 kept.sock.close()
         self.keep([kept for kept in self._inherited if id(kept) in streaming])
 
-    async def flush(self) -> None:
-        """Wait, with a timeout, until all output of the ended body has been forwarded to the peers."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_DRAIN_TIMEOUT_S):
-                while any(not stream.is_output_forwarded for stream in self._streams):
-                    await asyncio.sleep(_POLL_S)
-
     async def settled(self) -> None:
         """Wait until the data read from the peers has reached the host.  Times out if the body's buffers are full."""
         with contextlib.suppress(TimeoutError):
@@ -377,10 +373,12 @@ class HomeNetwork:
         return closed
 
     def close(self) -> None:
-        """Close all of the shim's sockets.  Inherited ones stay open in the deputies."""
+        """Close all of the shim's sockets, once they have taken the body's output.  Deputies keep inherited ones."""
         self._link = None
         self._ports.close()
         for stream in list(self._streams):
+            if not stream.ended and (output := stream.unforwarded_output()):
+                self._linger(partial(send_rest, socket_of(stream.outer.fileno()), output))
             stream.close()
         self._incoming.close()
         for outer in self._connecting.values():

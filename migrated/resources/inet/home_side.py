@@ -13,6 +13,7 @@ from migrated.resources.inet.messages import (
     ChoosePort,
     Frame,
     InternalConnections,
+    LastOutput,
     NetworkPlan,
     NotAccepted,
     OptionsChanged,
@@ -40,6 +41,7 @@ _NEXT_ATTEMPT_S = 2.0
 class HomeInet(HomeSide):
     handles = (
         Frame,
+        LastOutput,
         PortsBound,
         SocketInputWanted,
         NotAccepted,
@@ -51,7 +53,7 @@ class HomeInet(HomeSide):
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._network = HomeNetwork(home.relays.request_recall)
+        self._network = HomeNetwork(home.relays.request_recall, home.linger)
         self._addresses = Addresses({}, {})
         self._accepting = GracePeriod()
 
@@ -99,6 +101,8 @@ class HomeInet(HomeSide):
                 self._network.frame(data)
             case ConfirmOutput(wanted=Confirmation.PACKETS):
                 self._network.pass_output()
+            case LastOutput():
+                self._network.pause_input()
             case PortsBound(sockets=sockets):
                 self._network.bound(sockets)
             case SocketInputWanted():
@@ -136,6 +140,3 @@ class HomeInet(HomeSide):
         yield
         if ended is None or not ended.orphans:
             self._network.free_ports()
-
-    async def flush(self) -> None:
-        await self._network.flush()

@@ -52,6 +52,10 @@ class SocketInputWanted(Message, tag="InputAsked"):
     local: Address
 
 
+class LastOutput(Message, tag="LastOutput"):
+    """Guest to home: the tree has ended, so take what its connections still hold, even if their peers have no room."""
+
+
 class OptionsChanged(Message, tag="OptionsChanged"):
     """Guest to home: the forwarded options of the body's TCP connection were `before`, and are `now`."""
 

@@ -12,7 +12,7 @@ import struct
 from collections.abc import Callable
 
 from migrated.core.ip_packets import Address
-from migrated.linux.poll import readable
+from migrated.linux.poll import readable, until_writable
 from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
 from migrated.probe.sockets.state import has_urgent_data
 from migrated.resources.inet.inherited import InheritedSocket
@@ -75,6 +75,11 @@ class OneWaySplice:
     def rest(self) -> tuple[bytes, bool]:
         """The buffered data, and whether end of file follows it."""
         return self._waiting, self._ended
+
+    def take_waiting(self) -> bytes:
+        """Remove and return the buffered data."""
+        data, self._waiting = self._waiting, b""
+        return data
 
     def pause(self) -> None:
         """Stop reading.  Buffered data is still written."""
@@ -189,7 +194,7 @@ class SplicedConnection:
     def unforwarded_output(self) -> bytes:
         """Remove and return what the stopped body has sent, and the real socket has not taken.  Call `close` next."""
         count = unread_bytes(self.inner)
-        return self._outward.rest[0] + (self.inner.recv(count, socket.MSG_DONTWAIT) if count else b"")
+        return self._outward.take_waiting() + (self.inner.recv(count, socket.MSG_DONTWAIT) if count else b"")
 
     def stop_at_urgent_data(self, request_recall: Callable[[], bool]) -> None:
         """Leave urgent data, which a read would skip, in the real socket if the process can come home for it."""
@@ -212,7 +217,7 @@ class SplicedConnection:
             self.inner.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
     def pause_input(self) -> None:
-        """Stop reading from the peer, and drain the body's output: the body is about to be frozen."""
+        """Stop reading from the peer, and drain the body's output: the body has ended, or is about to be frozen."""
         self._inward.pause()
         self._outward.read_all()
 
@@ -255,6 +260,16 @@ class SplicedConnection:
             self.close()
         if self.ended:
             self._on_end(self)
+
+
+async def send_rest(sock: socket.socket, data: bytes) -> None:
+    """Send the last output of a connection that the body has closed, however slow its peer is.  Owns `sock`."""
+    rest = memoryview(data)
+    with sock, contextlib.suppress(OSError):  # the peer has reset the connection, or is unreachable
+        while rest:
+            await until_writable(sock.fileno())
+            with contextlib.suppress(BlockingIOError):
+                rest = rest[sock.send(rest, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL) :]
 
 
 def ends_of(sock: socket.socket) -> tuple[Address, Address] | None:

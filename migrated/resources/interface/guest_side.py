@@ -268,3 +268,6 @@ class GuestSide:
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
         """The root has ended: add to `ended` before it is sent home.  `cpu_s`: its user and system time here."""
+
+    async def flush(self) -> None:
+        """No process of the tree is left: wait until home has its last output."""

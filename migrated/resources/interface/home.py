@@ -209,7 +209,7 @@ class Home(Protocol):
         """Run `job` in sequence with the body's stops and its exit.  If a move interrupts it, it is run again."""
 
     def linger(self, job: Callable[[], Awaitable[None]]) -> None:
-        """Run `job` for a process that has returned, once everything else is closed.  The shim exits after it."""
+        """Run `job` for a process that has returned or ended, once all else is closed.  The shim exits after it."""
 
     def renew_proxy_child(self) -> None:
         """The root's deputy has called execve(2).  Its proxy child, if any, still shows the former program."""

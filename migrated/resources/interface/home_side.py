@@ -146,6 +146,3 @@ class HomeSide:
         `ended` is None if the root's deputy was killed, and nothing outlives it.  Its parent's wait(2) returns next.
         """
         return contextlib.nullcontext()
-
-    async def flush(self) -> None:
-        """The process and its orphans have ended: wait, with a timeout, until their last output is delivered."""

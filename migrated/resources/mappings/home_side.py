@@ -198,9 +198,6 @@ class HomeMappings(HomeSide):
         if ended is not None and not ended.orphans:
             self.close()
 
-    async def flush(self) -> None:
-        self.close()
-
     def close(self) -> None:
         self._departing, self._unwatched = None, {}
         self._stop_search()

@@ -11,6 +11,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -109,6 +110,29 @@ def test_input_that_has_not_reached_the_host_survives_a_return(home: Node, clust
         host.wait_for(lambda: "packets 0 " not in host.run([*nft, "list", "ruleset"]).stdout, "a dropped answer")
         migrate(home, mover, "home", "om")
         assert ask(mover, "receive") == "late"
+
+
+FILLS = """
+connection, sent = socket.create_connection(("127.0.0.1", {port}), 0.5), 0
+try:
+    while True: sent += connection.send(bytes(65536))
+except TimeoutError:
+    connection.close()
+"""
+
+
+@pytest.mark.parametrize("then", ["ends", "returns", slow("moves on")])
+def test_a_slow_peer_gets_all_that_was_sent_before_a_close(home: Node, then: str) -> None:
+    with start(home, PYTHON, "/tmp/evaluator.py") as peer, start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        port = ask(peer, "(listener := socket.create_server(('127.0.0.1', 0))).getsockname()[1]")
+        migrate(home, job, 2)
+        sent = ask(job, f"exec({FILLS.format(port=port)!r}); sent")
+        if then == "ends":
+            assert ask(job, "os._exit(0)") == ""
+            assert job.wait() == 0
+        else:
+            migrate(home, job, "home" if then == "returns" else 3)
+        assert ask(peer, "len(listener.accept()[0].makefile('rb').read())") == sent
 
 
 def links_of_sockets(node: Node, process: NodeProcess) -> set[str]:
