@@ -22,10 +22,10 @@ class Inode:
     """
 
     __slots__ = (
-        "dropping_thread", "emptied_at", "fd", "growths", "handles", "has_grown", "has_old_pages", "has_open_lease",
-        "has_shrunk", "id", "is_followed", "is_inherited", "is_overwritten", "is_read_cached", "is_uncached", "key",
-        "kind", "listed", "may_use_pages", "mtime_ns", "name", "origin", "pages", "parent", "refs", "rights", "sent",
-        "size_bytes", "told", "unsure_replies", "unsure_rights", "used", "used_fd",
+        "ctime_and_links", "dropping_thread", "emptied_at", "fd", "growths", "handles", "has_grown", "has_old_pages",
+        "has_open_lease", "has_shrunk", "id", "is_followed", "is_inherited", "is_overwritten", "is_read_cached",
+        "is_uncached", "key", "kind", "listed", "may_use_pages", "mtime_ns", "name", "origin", "pages", "parent",
+        "refs", "rights", "sent", "size_bytes", "told", "unsure_replies", "unsure_rights", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -51,6 +51,7 @@ class Inode:
         self.unsure_rights = 0  # likewise
         self.growths, self.has_shrunk = 0, False  # see growing_files.py; the second is of its last change of size
         self.mtime_ns: int | None = None  # in the last reply, unless the job has changed the file since
+        self.ctime_and_links = 0, 0  # in the last reply
         self.is_overwritten = False  # whether others have changed or cut it while it was open
         self.has_old_pages = False  # whether a reply has told of that, and only the kernel drops its pages
         self.dropping_thread = 0  # the thread that has got that reply, and in which the kernel does so

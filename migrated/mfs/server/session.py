@@ -286,6 +286,7 @@ class ServerSession:
         if (node := self.nodes.with_key((device, ino))) is not None:
             note_contents(node, size if stat.S_ISREG(mode) else 0, mtime_ns, self.requester)
             note_rights(node, (mode, uid, gid))
+            node.ctime_and_links = st.st_ctime_ns, links
             if self.watch is not None:
                 self.watch.awaiting.discard(node.id)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)

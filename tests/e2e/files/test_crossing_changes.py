@@ -22,7 +22,7 @@ def run(step):
         return eval(step, globals() | {"path": f"{n}/name", "other": f"{n}/other"})
 def state():
     found = run("os.lstat(path)"), run("os.lstat(other)")
-    return str([one and (one.st_size, one.st_mode, one.st_mtime_ns) for one in found])
+    return str([one and (one.st_size, one.st_mode, one.st_nlink, one.st_mtime_ns, one.st_ctime_ns) for one in found])
 *_, make, change, before, use = sys.argv
 """
 CHANGES = f"""{BOTH}
@@ -73,6 +73,8 @@ MAKE_AND_CHANGE = {
     "extend": ("os.mknod(path)", "os.truncate(path, 9)"),
     "remove": ("os.mknod(path)", "os.remove(path)"),
     "replace": ("os.mknod(path), os.mknod(path + '~', 0o400)", "os.rename(path + '~', path)"),
+    "link": ("os.mknod(path)", "os.link(path, f'{n}.link')"),
+    "label": ("os.mknod(path)", "os.setxattr(path, 'user.label', b'x')"),
     "rmdir": ("os.mkdir(path)", "os.rmdir(path)"),
     "fill": ("os.mkdir(path)", "os.mknod(path + '/inner')"),
 }
@@ -86,6 +88,7 @@ QUICK = [
     ("moved", "extend", "stat"),
     ("placed", "fill", "listing"),
     ("moved", "remove", "chmod"),
+    ("placed", "link", "chmod"),
     ("placed", "replace", "rename"),
 ]
 

@@ -312,7 +312,7 @@ class Invalidator:
                         is_displaced = True
             elif node_id is not None and (mask & ATTRIB or node_id not in self._uncached):
                 stale.add(node_id)
-        for node_id in stale.union(filter(self._is_changed_since_reply, touched - self._uncached)):
+        for node_id in stale.union(one for one in touched - self._uncached if self._is_changed_since_reply(one, own)):
             self._invalidate(node_id)
         self._written.clear()
         if is_amended and is_displaced:  # the proxy tells of a lost name without asking
@@ -325,9 +325,10 @@ class Invalidator:
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 
-    def _is_changed_since_reply(self, node_id: int) -> bool:
-        node = self._attr_leases.nodes.known(node_id)
-        return node is not None and (status := present_status(node)) is not None and differs_from_reply(node, status)
+    def _is_changed_since_reply(self, node_id: int, own: OwnChange) -> bool:
+        if (node := self._attr_leases.nodes.known(node_id)) is None or (status := present_status(node)) is None:
+            return False
+        return differs_from_reply(node, status, with_ctime=own.tells_ctime)
 
     def _invalidate(self, node_id: int) -> None:
         """Invalidate a node's attributes. In a kernel that has none, that could only hide a reply (see refresh)."""

@@ -26,6 +26,8 @@ class OwnChange:
     def __init__(self, opcode: int = 0, node_id: int = 0, slots: tuple[Slot, ...] = ()) -> None:
         self._node_id, self._slots = node_id, slots
         self._unreported, self._event = set(slots), _EVENTS.get(opcode, CREATE)
+        self.tells_ctime = opcode in (Opcode.SETATTR, Opcode.LINK)
+        """Whether its reply has the new ctime and count of links.  Otherwise the kernel asks for them."""
 
     def takes(self, slot: Slot, node_id: int | None, mask: int) -> bool:
         """Whether it may have caused this event of a directory.  Call this once for each event, in their order."""

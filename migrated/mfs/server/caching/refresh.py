@@ -79,8 +79,13 @@ def needs_reply(node: Inode, status: os.stat_result) -> bool:
     return is_unsure or _has_other_rights(node, status) or status.st_size < node.size_bytes
 
 
-def differs_from_reply(node: Inode, status: os.stat_result) -> bool:
-    """Whether a file, which is now as in `status`, has been written or given new rights since the last reply."""
+def differs_from_reply(node: Inode, status: os.stat_result, *, with_ctime: bool) -> bool:
+    """Whether a file, which is now as in `status`, has been written or given new rights since the last reply.
+
+    `with_ctime`: any other change counts too.
+    """
+    if with_ctime and node.ctime_and_links != (status.st_ctime_ns, status.st_nlink):
+        return True
     return node.mtime_ns not in (None, status.st_mtime_ns) or _has_other_rights(node, status)
 
 
