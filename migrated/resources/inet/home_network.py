@@ -155,7 +155,7 @@ class HomeNetwork:
     def pause_input(self) -> None:
         """Stop reading from the peers.  Data already read is still delivered."""
         self._ports.pause()
-        for stream in self._streams:
+        for stream in list(self._streams):
             stream.pause_input()
 
     def hold_clients(self, seconds: float) -> None:

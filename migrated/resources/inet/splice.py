@@ -12,33 +12,42 @@ import struct
 from collections.abc import Callable
 
 from migrated.core.ip_packets import Address
+from migrated.linux.clock import now
 from migrated.linux.poll import readable, until_writable
 from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
-from migrated.probe.sockets.state import has_urgent_data
+from migrated.probe.sockets.state import CLOSED, has_urgent_data, tcp_state
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import SendQueue, read_sent
+from omprotocol.rhythm import BEAT_S
 
 _CHUNK_BYTES = 256 << 10
-_RESETS = {errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED}
+_FIRST_PAUSE_S, _STUCK_S = 0.0005, 1.0
 _LINGER_ZERO = struct.pack("ii", 1, 0)
 
 
 class OneWaySplice:
-    """Forwards one direction, from `source` to `sink`.  `changed` gets an error, or None after end of file."""
+    """Forwards one direction, from `source` to `sink`.  `failed` gets each error with its socket."""
 
-    def __init__(self, source: socket.socket, sink: socket.socket, changed: Callable[[OSError | None], None]) -> None:
+    def __init__(
+        self,
+        source: socket.socket,
+        sink: socket.socket,
+        on_finish: Callable[[], None],
+        failed: Callable[[socket.socket, OSError], None],
+    ) -> None:
         self._source = source
         self._sink = sink
-        self._changed = changed
+        self._on_finish, self._failed = on_finish, failed
         self._loop = asyncio.get_running_loop()
         self._waiting = b""
         self._ended = False
-        self._paused = True
+        self.is_paused = True
         self._is_greedy = False
         self._is_reading = self._is_writing = False
         self.finished = False
         self.total_bytes = 0
+        self.forwards_end = True
         self.must_wait: Callable[[], bool] = lambda: False
         """Asked before each read.  If it is true, the splice pauses."""
 
@@ -49,7 +58,7 @@ class OneWaySplice:
 
     def resume(self) -> None:
         """Start or continue forwarding."""
-        self._paused = self._is_greedy = False
+        self.is_paused = self._is_greedy = False
         if self._waiting or self._ended:
             self._write()
         else:
@@ -83,7 +92,7 @@ class OneWaySplice:
 
     def pause(self) -> None:
         """Stop reading.  Buffered data is still written."""
-        self._paused = True
+        self.is_paused = True
         self._watch_source(False)
 
     def stop(self) -> None:
@@ -114,13 +123,13 @@ class OneWaySplice:
         except BlockingIOError, InterruptedError:
             return
         except OSError as error:
-            self._changed(error)
+            self._failed(self._source, error)  # the next read finds end of file
             return
         self._ended = not data
         self._waiting += data
         self.total_bytes += len(data)
         self._write()
-        if self._ended or (not self._is_greedy and (self._waiting or self._paused)):
+        if self._ended or (not self._is_greedy and (self._waiting or self.is_paused)):
             self._watch_source(False)
 
     def _write(self) -> None:
@@ -132,17 +141,18 @@ class OneWaySplice:
             self._watch_sink(True)
             return
         except OSError as error:
-            self._changed(error)
+            self._failed(self._sink, error)
             return
         self._watch_sink(False)
         if self.finished:
             return
         if self._ended:
             with contextlib.suppress(OSError):
-                self._sink.shutdown(socket.SHUT_WR)
+                if self.forwards_end:
+                    self._sink.shutdown(socket.SHUT_WR)
             self.finished = True
-            self._changed(None)
-        elif not self._paused:
+            self._on_finish()
+        elif not self.is_paused:
             self._watch_source(True)
 
 
@@ -167,15 +177,16 @@ class SplicedConnection:
         self.ends = ends_of(inner)
         self.kept = kept
         self._on_end = on_end
-        self._outward = OneWaySplice(inner, outer, self._changed)
-        self._inward = OneWaySplice(outer, inner, self._changed)
+        self._outward = OneWaySplice(inner, outer, self._close_if_finished, self._failed)
+        self._inward = OneWaySplice(outer, inner, self._close_if_finished, self._failed)
         self._inward.put_in_front(front[0], has_ended=front[1])
         self.ended = False
+        self._resetting: asyncio.Task[None] | None = None
 
     @property
     def is_finished(self) -> bool:
         """Whether end of file has been forwarded in both directions."""
-        return self._outward.finished and self._inward.finished
+        return self._outward.finished and self._inward.finished and self._resetting is None
 
     @property
     def is_output_forwarded(self) -> bool:
@@ -218,8 +229,11 @@ class SplicedConnection:
 
     def pause_input(self) -> None:
         """Stop reading from the peer, and drain the body's output: the body has ended, or is about to be frozen."""
-        self._inward.pause()
-        self._outward.read_all()
+        if self._resetting is not None:  # no move carries that state
+            self._end()
+        else:
+            self._inward.pause()
+            self._outward.read_all()
 
     def input_after(self, count: int) -> bytes:
         """What was read from the peer after the first `count` bytes, which have reached the body.  Raises OSError."""
@@ -235,14 +249,15 @@ class SplicedConnection:
         self.inner.close()
         return self.outer, self._inward.rest
 
-    def close(self, *, reset: bool = False) -> None:
-        """Close both ends; with `reset`, abort the connection instead of closing it in order."""
+    def close(self) -> None:
+        """Close both ends.  If one has failed, the other gets a reset."""
         if self.ended:
             return
         self.ended = True
         self._outward.stop()
         self._inward.stop()
-        if reset:
+        if self._resetting is not None:
+            self._resetting.cancel()
             reset_on_close(self.inner)
             if self.kept is None:
                 reset_on_close(self.outer)
@@ -253,13 +268,36 @@ class SplicedConnection:
         if self.kept is None:
             self.outer.close()
 
-    def _changed(self, error: OSError | None) -> None:
-        if error is not None:
-            self.close(reset=error.errno in _RESETS or error.errno == errno.ETIMEDOUT)
-        elif self.is_finished:
-            self.close()
-        if self.ended:
-            self._on_end(self)
+    def _end(self) -> None:
+        self.close()
+        self._on_end(self)
+
+    def _close_if_finished(self) -> None:
+        if self.is_finished:
+            self._end()
+
+    def _failed(self, sock: socket.socket, error: OSError) -> None:
+        """What a socket has received before its reset can still be read, so the other side gets that first."""
+        is_outer = sock is self.outer
+        last, useless = (self._inward, self._outward) if is_outer else (self._outward, self._inward)
+        useless.stop()
+        if self._resetting is None:
+            last.forwards_end = error.errno == errno.EPIPE  # that reset has followed a FIN
+            self._resetting = asyncio.create_task(self._reset(last, self.inner if is_outer else self.outer))
+        if last.is_paused:
+            self._end()
+
+    async def _reset(self, last: OneWaySplice, sink: socket.socket) -> None:
+        """A receiver that goes on sending instead of reading loses the rest, since only the reset can stop it."""
+        pause_s, progress, progress_s = _FIRST_PAUSE_S, (0, 0), now()
+        while tcp_state(sink) != CLOSED and (unsent_bytes(sink) or not last.finished):
+            if progress != (progress := (last.total_bytes, unsent_bytes(sink))):
+                progress_s = now()
+            elif now() - progress_s > _STUCK_S and unread_bytes(sink):
+                break
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, BEAT_S)
+        self._end()
 
 
 async def send_rest(sock: socket.socket, data: bytes) -> None:

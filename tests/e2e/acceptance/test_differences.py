@@ -182,6 +182,12 @@ CASES = {
         "(s := socket.socket(socket.AF_UNIX)).bind(name := '/tmp/..' + path), s.connect('/tmp/peer'), s.recv(99)",
         "s.getsockname() == name",
     ],
+    "unread-close": [
+        "(s := socket.socket(socket.AF_UNIX)).connect('/tmp/peer'), s.recv(99)",
+        "s.send(b'unread')",
+        python("not (s := socket.socket(socket.AF_UNIX)).connect('/tmp/peer') and s.recv(99)"),
+        "select.select([s], [], []) and s.getsockopt(1, socket.SO_ERROR) == 104",
+    ],
     "edge-repeated": [
         "(poll := select.epoll()).register(os.eventfd(1), select.EPOLLIN | select.EPOLLET), poll.poll(0)",
         "not poll.poll(0)",

@@ -111,3 +111,26 @@ def test_a_reset_that_is_unread_at_a_move_stays_a_reset(home: Node, job: NodePro
         moved = home.run(["migrate", str(job.pid), target], check=is_away)
         assert ("with a reset to read first" in moved.stderr) != is_away
         assert [ask(job, "end.recv(9)") for _ in range(2)] == ["b'part'", "[Errno 104] Connection reset by peer"]
+
+
+@pytest.mark.parametrize(
+    ("closing", "end"),
+    [("end.close()", "b''"), ("end.setsockopt(1, 13, struct.pack('2i', 1, 0)); end.close()", "reset by peer")],
+    ids=["close", "abort"],
+)
+def test_an_answer_can_be_read_after_a_send_has_failed(
+    home: Node, job: NodeProcess, peer: NodeProcess, closing: str, end: str
+) -> None:
+    """As when a server refuses an upload.  The answer is more than the job's first window."""
+    migrate(home, job, 2)
+    ask(job, "end = connect(); 0"), ask(peer, "end = server.accept()[0]; end.sendall(bytes(300_000))")
+    home.wait_for(lambda: ask(peer, "__import__('fcntl').ioctl(end, 0x5411, bytes(4)) == bytes(4)") == "True", "acks")
+    ask(peer, closing), ask(job, "[(end.send(b'late'), libc.usleep(100_000)) for _ in range(3)]")
+    assert ask(job, "len(end.recv(300_000, socket.MSG_WAITALL))") == "300000"
+    assert end in ask(job, "end.recv(1)")
+
+
+def test_a_job_that_only_sends_learns_of_a_reset(home: Node, job: NodeProcess, peer: NodeProcess) -> None:
+    migrate(home, job, 2)
+    ask(job, "end = connect(); 0"), ask(peer, "end = server.accept()[0]; end.sendall(bytes(300_000)); end.close()")
+    assert ask(job, "end.sendall(bytes(100_000_000))").startswith(("[Errno 32]", "[Errno 104]"))
