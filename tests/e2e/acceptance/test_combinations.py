@@ -25,6 +25,7 @@ JOBS = (
     slow("consumers,two-outputs,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     slow("consumers,announced-input,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     slow("consumers,answer-in-files,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
+    slow("consumers,slow-upload,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     slow("consumers,growing-file,stop-file,0.5:move,1.5:home,2.5:move,4:finish"),
     slow("fork-pool,announced-input,wide,1:move,4:finish"),
     pytest.param("xargs,direct-calls,stop-file,2:home", marks=[pytest.mark.slow, pytest.mark.needs("gcc")]),

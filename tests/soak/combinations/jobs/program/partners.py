@@ -24,6 +24,7 @@ from pathlib import Path
 DESCRIPTOR, SECOND_DESCRIPTOR, ROWS = 9, 8, "shared/rows"
 _DROPPED, _QUESTION = Path("shared/dropped"), b"type "
 _BOARD, _BOARD_BYTES = Path("shared/board"), 1 << 18
+_PORT, _UPLOAD_BYTES = Path("shared/port"), 5 << 20
 _IN_CLOSE_WRITE, _PR_SET_PDEATHSIG = 8, 1
 _EVENT = struct.Struct("=12xI")
 _heard = bytearray()
@@ -175,6 +176,33 @@ def read_back_in_threads(_: Path, line: bytes) -> None:
         for rows in threads.map(Path.read_bytes, [Path(ROWS)] * 4):
             if line not in rows or b"\0" in rows:
                 _say(f"a thread has read old rows after {line!r}")
+
+
+def open_slow_server() -> None:
+    """A partner takes one upload at a time, with a row at its end."""
+    Path(ROWS).touch()
+    server = socket.create_server(("127.0.0.1", 0))
+    _PORT.write_text(str(server.getsockname()[1]))
+    _start_partner(_take_uploads, server.detach())
+
+
+def _take_uploads(fd: int) -> None:
+    server = socket.socket(fileno=fd)
+    while True:
+        with server.accept()[0] as client, client.makefile("rb") as upload:
+            time.sleep(0.2)
+            if len(data := upload.read()) > _UPLOAD_BYTES:
+                _add_row(data[_UPLOAD_BYTES:])
+            else:
+                _say(f"an upload has ended after {len(data)} bytes")
+
+
+def upload_row(_: Path, line: bytes) -> None:
+    """Away, it closes the connection while the proxy still holds some of the data."""
+    with socket.create_connection(("127.0.0.1", int(_PORT.read_text()))) as connection:
+        connection.sendall(bytes(_UPLOAD_BYTES) + line)
+    while line not in Path(ROWS).read_bytes().splitlines(keepends=True):
+        time.sleep(0.05)
 
 
 def open_terminal() -> None:

@@ -310,6 +310,7 @@ TASKS = {
         partners.take_answer_from_files, partners.open_answers_in_files, partners.DESCRIPTOR, partners.SECOND_DESCRIPTOR
     ),
     "growing-file": _with_partner(partners.read_back_in_threads, Path(partners.ROWS).touch),
+    "slow-upload": _with_partner(partners.upload_row, partners.open_slow_server),
     "typed-input": _at_terminal(partners.have_typed, partners.DESCRIPTOR),
     "dev-tty": _at_terminal(partners.have_typed_by_name),
     "watch-folder": _with_partner(partners.drop_file, partners.watch_folder),
