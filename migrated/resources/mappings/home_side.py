@@ -215,7 +215,7 @@ class HomeMappings(HomeSide):
 
     def _watching(self) -> OpenWatch:
         if self.watch is None:
-            self.watch = OpenWatch(self.home.work_dir, self._ask_for_recall)
+            self.watch = OpenWatch(self.home.work_dir, self._ask_for_recall, self._release_orders)
             self._update_own()
         return self.watch
 
@@ -269,6 +269,11 @@ class HomeMappings(HomeSide):
     def _keep_only(self, opened: Collection[FileKey]) -> None:
         for file in [file for file in self._files if file not in opened]:
             self._watching().remove(file)
+
+    def _release_orders(self) -> None:
+        """In a cycle the file server answers no flush, and only the order for a recall can end that."""
+        if self._session is not None:
+            self._session.link.release_held()
 
     def _ask_for_recall(self) -> None:
         session, wanted = self._session, [one.name for one in self._wanted]

@@ -54,12 +54,14 @@ class WatchedFile:
 class OpenWatch:
     """Watches files, and calls `on_wanted` in the event loop after each conflicting open.
 
+    It calls `on_cycle` there again and again while an opener's tree makes this tree wait too.
+
     `own`: the processes that never wait, with their descendants.  `shared`: those of them that also open files for
     other trees, and so can conflict.  `is_flushed`: the body is stopped for a return, and home has all that it wrote.
     `freezing_until`: until then, no thread of the body leaves the kernel.  The constructor raises OSError.
     """
 
-    def __init__(self, work_dir: Path, on_wanted: Callable[[], None]) -> None:
+    def __init__(self, work_dir: Path, on_wanted: Callable[[], None], on_cycle: Callable[[], None]) -> None:
         self.files: dict[FileKey, WatchedFile] = {}
         self.wanted: dict[FileKey, WatchedFile] = {}
         """Those of `files` of which a conflicting open has been seen."""
@@ -70,7 +72,7 @@ class OpenWatch:
         self._group = fanotify.FanotifyGroup()
         self._cycles = WaitCycles(work_dir)
         self._next_check_at = 0.0
-        self._loop, self._on_wanted = asyncio.get_running_loop(), on_wanted
+        self._loop, self._on_wanted, self._on_cycle = asyncio.get_running_loop(), on_wanted, on_cycle
         self._lock = threading.Lock()
         self._stop = os.eventfd(0)
         _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -171,7 +173,9 @@ class OpenWatch:
                 opener = watched.waiting[event]
                 is_freezing = any(lists[pid].is_freezing for pid in opener.shims & lists.keys())
                 is_safe = self.is_flushed or (opener.is_file_server and is_freezing)
-                if now() >= opener.waits_until_s or (is_safe and waits_for(opener.shims, lists)):
+                if is_cycle := waits_for(opener.shims, lists):
+                    self._loop.call_soon_threadsafe(self._on_cycle)
+                if now() >= opener.waits_until_s or (is_safe and is_cycle):
                     del watched.waiting[event]
                     self._finish(event)
         return bool(waiting)

@@ -19,7 +19,7 @@ async def test_a_waiting_open_goes_on_when_the_watch_is_removed(tmp_path):
     (path := tmp_path / "mapped").write_text("text")
     file, wanted = (path.stat().st_dev, path.stat().st_ino), asyncio.Event()
     (work_dir := tmp_path / "shims" / "1").mkdir(parents=True)
-    with contextlib.closing(OpenWatch(work_dir, wanted.set)) as watch:
+    with contextlib.closing(OpenWatch(work_dir, wanted.set, lambda: None)) as watch:
         watch.add(file, str(path), str(path), is_writable=True)
         watch.begin_waits(file)
         opener = await asyncio.create_subprocess_exec(
@@ -37,7 +37,7 @@ async def test_the_deputy_of_a_placed_job_is_let_through_and_listed(tmp_path):
         (tmp_path / "shims" / name).mkdir(parents=True)
     lists, script = WaitCycles(tmp_path / "shims" / "writer"), "read go; : >> $0; echo opened; read end"
     with (
-        contextlib.closing(OpenWatch(tmp_path / "shims" / "mapper", wanted.set)) as watch,
+        contextlib.closing(OpenWatch(tmp_path / "shims" / "mapper", wanted.set, lambda: None)) as watch,
         subprocess.Popen(["sh", "-c", script, path], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as deputy,
         lists.returning([deputy.pid]),
     ):
