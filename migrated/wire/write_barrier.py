@@ -45,7 +45,7 @@ class WriteBarrier:
         self.waiting_bytes += len(frame)
 
     def release(self) -> None:
-        """Write the frames that are held back, out of order."""
+        """Write the frames that are held back, without waiting for the other node."""
         if self._waiting:
             self._write_up_to(self._order.begun)
 
