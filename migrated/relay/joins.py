@@ -62,7 +62,7 @@ async def forward(
     source: socket.socket, sink: socket.socket, sender: Credentials, readers: Holders | None = None
 ) -> None:
     """Copy data and descriptors until either side has ended.  With `readers`, copy only what they wait for."""
-    with contextlib.suppress(ConnectionError, TimeoutError):  # a peer has closed its end, or is unreachable
+    with contextlib.suppress(ConnectionError):  # a peer has closed its end
         while True:
             await until_readable(source.fileno())
             has_input = source.type == socket.SOCK_DGRAM or unread_bytes(source)
@@ -94,7 +94,7 @@ def sent_by(sender: Credentials) -> Ancillary:
 
 async def _send(sink: socket.socket, data: bytes, fds: bytes, sender: Credentials) -> None:
     """Closes `fds`, an array of descriptors."""
-    always = sent_by(sender) if sink.family == socket.AF_UNIX else []
+    always = sent_by(sender)
     control = always + ([(socket.SOL_SOCKET, socket.SCM_RIGHTS, fds)] if fds else [])
     try:
         while True:
