@@ -142,8 +142,9 @@ class GuestRecalls:
         name: str = "",
         path: str = "",
         lock: LockTarget | None = None,
+        on_allowed: Callable[[], object] | None = None,
     ) -> None:
-        """Hold a call that a resource kind cannot carry out, and ask home.  Raises ProcessGone.
+        """Hold a call that a resource kind cannot carry out, and ask home.  See `Guest.recall`.  Raises ProcessGone.
 
         `path`: the call fails without a recall if home lacks this path.
         """
@@ -152,7 +153,7 @@ class GuestRecalls:
         else:
             name = with_file(name, call) if lock or cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
             wanted = msgspec.structs.replace(recall_request(call.tid, cause, name), lock=lock)
-            self._hold(self._about(path, wanted), _Held(call.tid, partial(self._end_call, call)))
+            self._hold(self._about(path, wanted), _Held(call.tid, partial(self._end_call, call, on_allowed)))
 
     def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
         """Ask home about a thread that its tracer holds.  See `on_host.AskHome`.  Raises ProcessGone."""
@@ -264,12 +265,14 @@ class GuestRecalls:
             if wanted is None or self._listener < 0:
                 answer(listener, call, None)
             else:
-                self._hold(wanted, _Held(call.tid, partial(self._end_call, call)))
+                self._hold(wanted, _Held(call.tid, partial(self._end_call, call, None)))
         finally:
             os.close(listener)
             self._examined.discard(call.id)
 
-    def _end_call(self, call: InterceptedCall, error: int) -> None:
+    def _end_call(self, call: InterceptedCall, on_allowed: Callable[[], object] | None, error: int) -> None:
+        if on_allowed is not None and not error:
+            on_allowed()
         answer(self._listener, call, error or None)
 
     def _hold(self, wanted: RecallWanted, held: _Held) -> None:

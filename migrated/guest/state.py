@@ -2,7 +2,7 @@
 
 import contextlib
 import functools
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 
 from migrated.core.errors import ProcessGone
@@ -131,9 +131,15 @@ class GuestState:
             kind.adjust_program(tracee)
 
     def recall(
-        self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None
+        self,
+        listener: int,
+        call: InterceptedCall,
+        cause: Cause,
+        name: str = "",
+        lock: LockTarget | None = None,
+        on_allowed: Callable[[], object] | None = None,
     ) -> None:
-        self.recalls.hold(listener, call, cause, name, lock=lock)
+        self.recalls.hold(listener, call, cause, name, lock=lock, on_allowed=on_allowed)
 
     def recall_for(self, request: HeldRequest, namespace: int = -1) -> bool:
         """Ask for a recall if the request comes from the guest.  Returns whether it does.

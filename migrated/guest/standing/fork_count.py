@@ -5,6 +5,7 @@ the fork would at home.
 """
 
 from collections import Counter
+from functools import partial
 from typing import Final
 
 from migrated.core.fork_rules import CLONE_THREAD, FORKS
@@ -35,8 +36,9 @@ class ForkCount(GuestSide):
         what = _THREADS if call.number == Call.CLONE and call.words[0] & CLONE_THREAD else "child processes"
         self._started[what] += 1
         if self._started[what] > self._allowed[what]:
-            del self._started[what]  # if the recall fails, the next attempt need not follow at once
-            self.guest.recall(listener, call, Cause.PRECAUTION, f"start more than {self._allowed[what]} {what}")
+            action = f"start more than {self._allowed[what]} {what}"
+            count_anew = partial(self._started.pop, what, 0)  # after a failed recall, the next need not follow at once
+            self.guest.recall(listener, call, Cause.PRECAUTION, action, on_allowed=count_anew)
         elif self._may_fork:
             return False
         else:

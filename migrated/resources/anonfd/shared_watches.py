@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Collection, Iterator
+from functools import partial
 
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
@@ -94,16 +95,16 @@ class GuestEpollWatches(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._asked: set[int] = set()
+        self._allowed: set[int] = set()
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.integer(1) != EPOLL_CTL_ADD:
             return False
         number = self._relay_at(f"/proc/{call.tid}/fd/{call.integer(2)}")
-        if number is None or number >= FIRST_NEW or number in self._asked:
+        if number is None or number >= FIRST_NEW or number in self._allowed:
             return False
-        self._asked.add(number)
-        self.guest.recall(listener, call, Cause.SHARED_WATCH, str(number))
+        allow = partial(self._allowed.add, number)
+        self.guest.recall(listener, call, Cause.SHARED_WATCH, str(number), on_allowed=allow)
         return True
 
     def _relay_at(self, path: str) -> int | None:

@@ -61,9 +61,19 @@ class Guest(Protocol):
         """Call `GuestSide.adjust_program` of every kind."""
 
     def recall(
-        self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None
+        self,
+        listener: int,
+        call: InterceptedCall,
+        cause: Cause,
+        name: str = "",
+        lock: LockTarget | None = None,
+        on_allowed: Callable[[], object] | None = None,
     ) -> None:
-        """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone."""
+        """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone.
+
+        A held call is intercepted anew every few seconds.  So let further calls pass only from `on_allowed` on, which
+        is called if home lets this call run on the host.
+        """
 
     @property
     def outputs(self) -> OutputOrder:

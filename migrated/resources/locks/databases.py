@@ -28,7 +28,7 @@ class DatabaseWrites:
     """The guest shim's side."""
 
     def __init__(self) -> None:
-        self._asked_at_s: BoundedDict[int, float] = BoundedDict(_DATABASES_MAX)
+        self._allowed_at_s: BoundedDict[int, float] = BoundedDict(_DATABASES_MAX)
 
     def to_be_judged(self, call: InterceptedCall) -> LockTarget | None:
         """The database for which this F_SETLK takes a write lock, unless home has just allowed that.
@@ -37,10 +37,11 @@ class DatabaseWrites:
         """
         if type_of(call) != WRITE or not is_for_database(call) or (target := target_of(call)) is None:
             return None
-        if now() < self._asked_at_s.get(target.inode, -_TRUSTED_S) + _TRUSTED_S:
-            return None
-        self._asked_at_s[target.inode] = now()
-        return target
+        return None if now() < self._allowed_at_s.get(target.inode, -_TRUSTED_S) + _TRUSTED_S else target
+
+    def allow(self, database: LockTarget) -> None:
+        """Home has let the tree write to it on the host."""
+        self._allowed_at_s[database.inode] = now()
 
 
 class DatabaseJudge:

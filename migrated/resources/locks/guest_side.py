@@ -10,6 +10,7 @@ import contextlib
 import fcntl
 import stat
 from collections.abc import AsyncIterator
+from functools import partial
 
 from migrated.core.file_locks import LockTarget
 from migrated.core.recall import Cause
@@ -39,7 +40,8 @@ class GuestLocks(GuestSide):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "lock a directory or a special file")
             return True
         if database := self._database_to_judge(call):
-            self.guest.recall(listener, call, Cause.DATABASE, "write to a database", database)
+            allow = partial(self._databases.allow, database)
+            self.guest.recall(listener, call, Cause.DATABASE, "write to a database", database, allow)
             return True
         if not self._needs_home(call):
             return False

@@ -73,6 +73,28 @@ while True: input(); print(os.stat("file").st_size, {IS_AWAY}, flush=True)"""
         assert read_line(job) == "6 True"
 
 
+HELD_CALLS = {
+    "epoll": ("watches = select.epoll()", "watches.register(0)"),
+    "threads": ("for _ in range(127): (one := Thread()).start(); one.join()", "Thread().start()"),
+}
+
+
+@pytest.mark.parametrize(("how", "case"), [("placed", "epoll"), slow("moved", "epoll"), slow("placed", "threads")])
+def test_a_held_call_waits_however_long_home_takes(lab, how, case):
+    home, (prepare, call) = lab.nodes[1], HELD_CALLS[case]
+    code = f"""import select, time; from threading import Thread
+{prepare}
+print("ready", flush=True); input(); print({IS_AWAY}, flush=True); time.sleep(0.5)
+{call}
+print(time.time(), flush=True)"""
+    with start(home, "sh", "-c", '"$@"; exit', "sh", *LAUNCHERS[how], PYTHON, "-c", code, user="om") as job:
+        assert ask(job, "") == "True"
+        with stalled("home shim", home, []):
+            time.sleep(3)
+            resumed_s = time.time()
+        assert float(read_line(job)) > resumed_s
+
+
 @pytest.mark.parametrize("channel", ["flock", slow("pipe"), slow("semaphore"), slow("mkdir")])
 def test_the_rule_holds_while_the_players_move(lab, channel):
     assert play_on_tour(lab, channel, laps=3) == []
