@@ -14,6 +14,7 @@ from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.attachments import Attachments
+from migrated.linux.clock import now
 from migrated.memory.stream import StreamBroken
 from migrated.probe.progress import Stalled, unless_stalled
 from migrated.ptrace.parasite_pages import remove_parasites
@@ -47,6 +48,7 @@ class GuestDepartures:
         self.is_leased = True
         self._is_stopping = self._lacks_memory = False
         """A tree that is being stopped for a departure must be thawed first, even if it is held for memory."""
+        self._awaits_recall_since_s: float | None = None
 
     async def dump(self, sink: SaveSink, *, leave_running: bool) -> Dumped:
         """Dump the tree by CRIU into `sink`, and return the state that the images lack.
@@ -162,6 +164,14 @@ class GuestDepartures:
             if not self._is_stopping:
                 self.thaw_if_leased()
 
+    def hold_for_recall(self, is_on: bool) -> None:
+        """Keep the tree from running on this host, even between attempts to capture it, or stop doing so."""
+        self._awaits_recall_since_s = (self._awaits_recall_since_s or now()) if is_on else None
+        if not self._is_stopping:
+            self.thaw_if_leased()
+        if self._awaits_recall_since_s and not self._guest.jail.is_frozen:
+            self._calls.recalls.report_freeze(now() - self._awaits_recall_since_s)
+
     def _begin_stopping(self) -> None:
         self._is_stopping = True
         self.thaw_if_leased()
@@ -173,9 +183,9 @@ class GuestDepartures:
             self._calls.recalls.restart(for_a_move=False)
 
     def thaw_if_leased(self) -> None:
-        """Thaw the tree, or keep it frozen if the lease has lapsed or the host lacks memory."""
+        """Thaw the tree, or keep it frozen if the lease has lapsed, it awaits a recall or the host lacks memory."""
         jail = self._guest.jail
-        if not self.is_leased or (self._lacks_memory and not self._is_stopping):
+        if not self.is_leased or self._awaits_recall_since_s or (self._lacks_memory and not self._is_stopping):
             self.hold()
         elif self._dump is None:
             thaw_and_resume(jail.pids() if jail.is_frozen else (), jail)

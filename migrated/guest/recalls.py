@@ -223,9 +223,13 @@ class GuestRecalls:
         """Call this every few milliseconds while the freeze for a move is pending: it ends what that waits for."""
         self.restart(for_a_move=True)
         self.unblock_mounts(lasted_s)
+        self.report_freeze(lasted_s)
+
+    def report_freeze(self, lasted_s: float) -> None:
+        """Tell home of a freeze that has been pending for long, since home may be what it waits for."""
         if lasted_s > _LONG_FREEZE_S and now() > self._reported_at + _LONG_FREEZE_S:
             self._reported_at = now()
-            self._post(FreezePending())  # home may be what the freeze waits for
+            self._post(FreezePending())
 
     def unblock_mounts(self, waited_s: float) -> None:
         """Call this while a move waits for a thread of the tree or of the shim, which may be behind a held call."""

@@ -54,7 +54,7 @@ from migrated.wire.messages import (
     WatchSleep,
 )
 from migrated.wire.placement_messages import WantRunning
-from migrated.wire.recall_messages import RecallDeclined
+from migrated.wire.recall_messages import AwaitRecall, RecallDeclined
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -203,6 +203,8 @@ class GuestSupervisor:
                     pass_signal(self._guest.jail, one, self._guest.body)
             case RecallDeclined():
                 self._guest.recalls.declined(message)
+            case AwaitRecall(is_on=is_on):
+                self._departures.hold_for_recall(is_on)
             case Orphaned():
                 self._guest.jail.request(LeaveParent())
             case NextIds(first=first):

@@ -107,9 +107,6 @@ class JobLink(MessageLink):
     async def caught_up(self) -> None:
         await self._standing.caught_up()
 
-    def release_held(self) -> None:
-        self._standing.release_held()
-
     async def delivered(self) -> None:
         if not self.is_closed:
             await self._standing.delivered()

@@ -216,11 +216,6 @@ class Link(MessageLink):
         if self._behind is not None:
             await self._behind.passed(lambda: self.is_closed)
 
-    def release_held(self) -> None:
-        """At home: stop holding back what was posted, since the file server waits for something that needs it."""
-        if self._behind is not None:
-            self._behind.release()
-
     async def delivered(self) -> None:
         """Return when the peer has all that was posted, or the link is over.  Another task must be receiving."""
         if self._recover is not None:

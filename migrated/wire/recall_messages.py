@@ -39,6 +39,12 @@ class RecallDeclined(Message, tag="RecallDeclined"):
     content: bytes = b""
 
 
+class AwaitRecall(Message, tag="AwaitRecall"):
+    """From home, repeatedly and ahead of earlier messages: keep the tree frozen, or stop doing so."""
+
+    is_on: bool
+
+
 class FreezePending(Message, tag="FreezePending"):
     """From the host, repeatedly: a thread that is blocked in the kernel delays the freeze, and will run no further."""
 

@@ -44,11 +44,6 @@ class WriteBarrier:
         self._waiting.append((self._order.begun, frame))
         self.waiting_bytes += len(frame)
 
-    def release(self) -> None:
-        """Write the frames that are held back, without waiting for the other node."""
-        if self._waiting:
-            self._write_up_to(self._order.begun)
-
     def close(self) -> None:
         """Discard the frames that are held back."""
         if self._waiting:
@@ -74,9 +69,7 @@ class WriteBarrier:
 
     def _flush(self) -> None:
         self._drain_notifications()
-        self._write_up_to(self._order.begun if self._is_over else self._order.done)
-
-    def _write_up_to(self, done: int) -> None:
+        done = self._order.begun if self._is_over else self._order.done
         while self._waiting and self._waiting[0][0] <= done:
             _, frame = self._waiting.popleft()
             self.waiting_bytes -= len(frame)

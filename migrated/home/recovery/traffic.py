@@ -28,12 +28,13 @@ from migrated.wire.messages import (
     WantPages,
     WatchSleep,
 )
-from migrated.wire.recall_messages import RecallDeclined
+from migrated.wire.recall_messages import AwaitRecall, RecallDeclined
 from omprotocol.reason import Reason
 
 _CHANGING_DEPUTIES: Final = frozenset({*STOPS, signal.SIGCONT, signal.SIGKILL})
 _ORDERS: Final = frozenset(
-    {AckRequest, Go, Capture, WantPages, InspectMemory, StartRounds, Resume, WatchSleep, RecallDeclined, Finish}
+    {AckRequest, Go, Capture, WantPages, InspectMemory, StartRounds, Resume, WatchSleep, Finish}
+    | {RecallDeclined, AwaitRecall}
 )
 
 

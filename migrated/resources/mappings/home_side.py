@@ -42,7 +42,7 @@ from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
 from migrated.resources.mappings.outside_writers import data_files, written_outside
 from migrated.resources.mappings.server_files import ServerFiles
 from migrated.wire.messages import BodyEnded, Message, Prepare
-from migrated.wire.recall_messages import FreezePending, RecallWanted
+from migrated.wire.recall_messages import AwaitRecall, FreezePending, RecallWanted
 from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
@@ -71,6 +71,8 @@ class HomeMappings(HomeSide):
         """Where the body runs."""
         self._asked: Session | None = None
         """The session from which a recall has been requested."""
+        self._is_frozen = False
+        """Whether the body has been told to await that recall."""
         self._served: ServerFiles | None = None
         self._swept_at, self._sweeps = 0.0, PollBudget(_SHARE)
         self._search: asyncio.Task[None] | None = None
@@ -141,7 +143,7 @@ class HomeMappings(HomeSide):
         yield
         if move is None:
             return
-        self._departing, self._session = None, move.target
+        self._departing, self._session, self._is_frozen = None, move.target, False
         self._stop_search()
         self._served = ServerFiles(move.target.server)
         self._search = asyncio.create_task(self._search_writers(move.target.server, move.target.mapped), name="writers")
@@ -171,12 +173,15 @@ class HomeMappings(HomeSide):
             return bool(files) and all([await self._may_map(served.pid, *one, wanted) for one in files.items()])
         await asyncio.sleep(_CLOSING_S)
         self._sweep()
-        if self._written_outside or self._wanted:
+        if self._written_outside or self._wanted or self._is_frozen:
             return False
         self._asked = None
         return True
 
     def recall_failed(self, wanted: RecallWanted) -> None:
+        if self._is_frozen and self._session is not None:
+            self._is_frozen = False
+            self._session.link.post(AwaitRecall(is_on=False), overtakes=True)
         if self.watch is not None and self.watch.keeps_waiting(other_than=self.home.user.uid):
             self.home.blocks_other_user = True
 
@@ -215,7 +220,7 @@ class HomeMappings(HomeSide):
 
     def _watching(self) -> OpenWatch:
         if self.watch is None:
-            self.watch = OpenWatch(self.home.work_dir, self._ask_for_recall, self._release_orders)
+            self.watch = OpenWatch(self.home.work_dir, self._ask_for_recall, self._freeze_body)
             self._update_own()
         return self.watch
 
@@ -270,10 +275,11 @@ class HomeMappings(HomeSide):
         for file in [file for file in self._files if file not in opened]:
             self._watching().remove(file)
 
-    def _release_orders(self) -> None:
-        """In a cycle the file server answers no flush, and only the order for a recall can end that."""
-        if self._session is not None:
-            self._session.link.release_held()
+    def _freeze_body(self) -> None:
+        """In a cycle the file server answers no flush, so the recall's orders wait until its open is let go."""
+        if self._session is not None and self._asked is self._session:
+            self._is_frozen = True
+            self._session.link.post(AwaitRecall(is_on=True), overtakes=True)
 
     def _ask_for_recall(self) -> None:
         session, wanted = self._session, [one.name for one in self._wanted]

@@ -3,8 +3,7 @@
 A tree cannot come home while its file server or deputy waits in an open.  If two trees open each other's mapped files,
 neither could.  So each tree lists in its directory whom it makes wait, and any shim can follow these lists.
 
-In a cycle, a file server may go on once its guest's freeze is pending, so that the guest uses the file only at home.
-If its restore in place then fails, it runs on its host until the next attempt, and may read old contents there.
+In a cycle, each guest is frozen until it is at home, and its file server may go on once that freeze is pending.
 
 The deputy of a placed job never waits, since the placer would wait with it, and so would its other jobs.  It is listed
 as *returning*, and its open is *let through*.  The job then stays stopped until no list names a file that it writes,

@@ -1,6 +1,7 @@
 """While anybody may write to a file that is mapped shared, all that use it are on one node."""
 
 import contextlib
+import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -95,6 +96,9 @@ def test_guests_that_open_the_files_of_each_other_both_come_home(home: Node, new
     first, second = new(2), new(3)
     ask(first, "(memory := mapped('/tmp/mapped-first')).write(b'1')")
     ask(second, "(memory := mapped('/tmp/mapped-second')).write(b'2')")
+    home.path_of(news := "/tmp/mapped-news").write_text("old")
+    time.sleep(1.1)  # only what has not just changed gets a lease
+    ask(first, f"(sizes := sizes_around_signal('{news}'))")
     with held(home, "home-returning") as reached:
         assert ask(second, "wait_for('/tmp/mapped-go') or os.read(opened('/tmp/mapped-first'), 1)") == "waiting"
         tell(first, "os.read(opened('/tmp/mapped-second'), 1)")
@@ -102,7 +106,11 @@ def test_guests_that_open_the_files_of_each_other_both_come_home(home: Node, new
         home.path_of("/tmp/mapped-go").touch()
         lists = [home.path_of(f"/run/openmosix/away/{one.pid}/waiting-openers") for one in (first, second)]
         home.wait_for(lambda: all(path.exists() for path in lists), "two waiting file servers")
+        home.path_of(news).write_text("longer")  # so the signal and the recall's orders wait for the file server
+        home.run(["kill", "-USR1", str(first.pid)])
+        time.sleep(1)
     assert (read_line(first), read_line(second)) == ("b'2'", "b'1'")
+    assert ask(first, "sizes.get(), sizes.get()") == "(3, 6)"
 
 
 def test_an_opener_goes_on_when_the_shim_dies(home: Node, new: Start) -> None:

@@ -6,9 +6,12 @@ import errno
 import fcntl
 import mmap
 import os
+import queue
 import select
+import signal
 import sqlite3
 import sys
+import threading
 import time
 
 libc = ctypes.CDLL(None, use_errno=True)
@@ -49,6 +52,20 @@ def wait_for(path: str) -> None:
     print("waiting", flush=True)
     while not os.path.exists(path):
         time.sleep(0.01)
+
+
+def sizes_around_signal(path: str) -> "queue.Queue[int]":
+    """Gets the size of the file now, and from another thread after SIGUSR1."""
+
+    def wait() -> None:
+        signal.sigwait({signal.SIGUSR1})
+        sizes.put(os.stat(path).st_size)
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
+    sizes: queue.Queue[int] = queue.Queue()
+    sizes.put(os.stat(path).st_size)
+    threading.Thread(target=wait, daemon=True).start()
+    return sizes
 
 
 def semaphore(name: str) -> ctypes.c_void_p:
