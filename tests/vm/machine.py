@@ -5,6 +5,7 @@ import shlex
 import subprocess
 import tempfile
 import textwrap
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -155,6 +156,12 @@ class Machine:
     def wait_until_booted(self) -> None:
         wait_for(f"sshd of {self.name}", self._login("root").try_to_open, 3 * PATIENCE_S, pause=2)
         self.run("systemctl is-system-running --wait", timeout=3 * PATIENCE_S)
+        self.set_clock()
+
+    def set_clock(self) -> None:
+        """Take the place of NTP.  The emulated RTC has whole seconds, and no job moves between clocks that differ."""
+        behind_s = min(-float(self.root("date +%s.%N")) + time.time() for _ in range(3))
+        self.root(f"date -s '{behind_s:+.3f} seconds'")
 
     def console(self) -> str:
         """All that was written to the serial console."""

@@ -93,6 +93,7 @@ class Pair:
         for machine in off:
             machine.power_on()
         self.each(Machine.restore_settings)
+        self.each(Machine.set_clock)
         if off:
             self.wait_until_ready()
 
