@@ -69,8 +69,7 @@ class WriteBarrier:
 
     def _flush(self) -> None:
         self._drain_notifications()
-        done = self._order.begun if self._is_over else self._order.done
-        while self._waiting and self._waiting[0][0] <= done:
+        while self._waiting and (self._is_over or self._waiting[0][0] <= self._order.done):
             _, frame = self._waiting.popleft()
             self.waiting_bytes -= len(frame)
             self._write(frame)
