@@ -4,6 +4,7 @@ A tree cannot come home while its file server or deputy waits in an open.  If tw
 neither could.  So each tree lists in its directory whom it makes wait, and any shim can follow these lists.
 
 In a cycle, each guest is frozen until it is at home, and its file server may go on once that freeze is pending.
+If its recall fails for 20 s, it runs on its host until an attempt succeeds, and may read old contents there.
 
 The deputy of a placed job never waits, since the placer would wait with it, and so would its other jobs.  It is listed
 as *returning*, and its open is *let through*.  The job then stays stopped until no list names a file that it writes,
